@@ -20,7 +20,8 @@ func (etcd *Etcd) Calls() (calls []Call) {
 	return calls
 }
 
-// CallsMatching returns the calls that [Etcd.Fail] would select. Options: [Key], [Prefix], [Client], [Skip].
+// CallsMatching returns the calls that [Etcd.Fail] would select. During a [Refused] or [Down] outage for the
+// selected client, it fails the test instead of returning nothing. Options: [Key], [Prefix], [Client], [Skip].
 func (etcd *Etcd) CallsMatching(method string, options ...Option) (calls []Call) {
 	etcd.t.Helper()
 	etcd.command("calls-matching", &calls, arguments{"method": method}, options...)
@@ -32,6 +33,9 @@ func (etcd *Etcd) CallsMatching(method string, options ...Option) (calls []Call)
 //
 // A call has succeeded once its client has a response without an error, its watch exists, or it has its place in a
 // lock's queue. So after a fault, this waits for the retry. With [Unserved], every call counts when it arrives.
+//
+// If you repeat a wait after a fault, it counts only the calls since that fault, and the watches that are still open.
+// A wait with a higher [Count] is no repetition.
 //
 // When the time is up, the test fails. The message lists any matching calls that have failed or have no response yet.
 //

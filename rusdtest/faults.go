@@ -8,13 +8,27 @@ import (
 // Compacted is the error text that makes [Etcd.BreakWatches] compact the history and cancel watches.
 const Compacted = "required revision has been compacted"
 
+// A Failure fails calls or drops their responses, until it is used up, [Failure.End] is called or the test ends.
+type Failure struct {
+	etcd *Etcd
+	id   int
+}
+
+// End ends the failure. The test still fails if too few calls have arrived. Ending a failure again does nothing.
+func (failure *Failure) End() {
+	failure.etcd.t.Helper()
+	failure.etcd.command("end-failure", nil, arguments{"failure": failure.id})
+}
+
 // Fail makes the next matching call fail with the etcd error whose message is text, such as "leader changed".
 //
 // The method is "read", "write", a name such as "KV/Put", or a pattern such as "Lease/*".
 // Options: [Key], [Prefix], [Client], [Skip], [Times], [Always], [Applied].
-func (etcd *Etcd) Fail(method, text string, options ...Option) {
+func (etcd *Etcd) Fail(method, text string, options ...Option) *Failure {
 	etcd.t.Helper()
-	etcd.command("fail", nil, arguments{"method": method, "error": text}, options...)
+	failure := &Failure{etcd: etcd}
+	etcd.command("fail", &failure.id, arguments{"method": method, "error": text}, options...)
+	return failure
 }
 
 // A Delay makes calls take longer until [Delay.End] is called or the test ends.
@@ -41,9 +55,11 @@ func (delay *Delay) End() {
 
 // DropAnswer applies the next matching call, but never responds to it.
 // Options: [Key], [Prefix], [Client], [Skip], [Times], [Always].
-func (etcd *Etcd) DropAnswer(method string, options ...Option) {
+func (etcd *Etcd) DropAnswer(method string, options ...Option) *Failure {
 	etcd.t.Helper()
-	etcd.command("drop-answer", nil, arguments{"method": method}, options...)
+	failure := &Failure{etcd: etcd}
+	etcd.command("drop-answer", &failure.id, arguments{"method": method}, options...)
+	return failure
 }
 
 // A Hold blocks calls or watch events until it is released or the test ends.
@@ -134,7 +150,7 @@ func (etcd *Etcd) BreakWatches(text string, options ...Option) (count int) {
 // The kinds of [Outage].
 const (
 	Refused  = "refused"   // connections are closed, and new ones are refused
-	NoLeader = "no leader" // streams end and calls fail with this error
+	NoLeader = "no leader" // like CutOff, but a call that would time out fails at once with this error
 	Silent   = "silent"    // connections stay open, but nothing responds; the calls are applied afterwards
 	CutOff   = "cut off"   // the member has no leader: serializable reads get stale data, and other calls time out
 	Down     = "down"      // the server is killed, and restarts at the end, which resets leases to their full TTL
@@ -190,7 +206,7 @@ func (etcd *Etcd) StaleReads(share float64, options ...Option) {
 }
 
 // ClearFaults drops the planned faults and crashes, releases all holds, and ends all outages. It also says that it was
-// intended if a fault has hit nothing. So to end one fault, prefer [Hold.Release], [Delay.End] or [Outage.End].
+// intended if a fault has hit nothing. So to end one fault, prefer [Hold.Release] or the End method of its result.
 func (etcd *Etcd) ClearFaults() {
 	etcd.t.Helper()
 	etcd.command("clear-faults", nil, nil)
@@ -198,7 +214,8 @@ func (etcd *Etcd) ClearFaults() {
 }
 
 // Unmet describes the faults that have hit nothing, or fewer calls than planned. They fail the test when it ends.
-// An outage needs a connection or a call at its address, at any time in the test.
+// An outage needs a connection or a call at its address, at any time in the test. The server can't see refused
+// connections, so [Refused] for one client is listed only if a program has used the server's own address instead.
 func (etcd *Etcd) Unmet() (faults []string) {
 	etcd.t.Helper()
 	etcd.query("unmet", &faults)

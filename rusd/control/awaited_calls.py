@@ -1,14 +1,16 @@
 """Waits for a client's calls, so that tests don't have to sleep.
 
 A call counts once it has succeeded (:attr:`SeenCall.has_succeeded`).  If a failed attempt counted, a test
-that waits for the retry would pass for a program that never retries.
+that waits for the retry would pass for a program that never retries.  For the same reason, a wait
+that is repeated after a fault doesn't count the calls before that fault.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from operator import attrgetter
 
+from rusd.base.values import frozen
 from rusd.base.words import counted
 from rusd.control.arguments import check_flag
 from rusd.control.calls import FORGOTTEN, CallLog, InconclusiveError, SeenCall
@@ -25,17 +27,28 @@ _SETTLE_SECONDS = 1.0
 _SHOWN_CALLS = 5
 
 
+@frozen
+class Repetition:
+    """A wait that repeats an earlier one after ``fault``.  Older calls count only if in ``kept``."""
+
+    fault: Entry
+    kept: Collection[int]
+
+
 class _Arrivals:
     """Sorts the calls in ``log`` that match ``selection`` by their outcome.
 
-    Calls that were served up to the number ``since`` belong to an earlier test.  With ``on_arrival``, every
-    call counts, whatever its outcome.
+    Calls that were served up to the number ``since`` are too old, unless their number is in ``kept``.  With
+    ``on_arrival``, every call counts, whatever its outcome.
     """
 
-    def __init__(self, log: CallLog, selection: Selection, since: int, *, on_arrival: bool) -> None:
+    def __init__(
+        self, log: CallLog, selection: Selection, since: int, kept: Collection[int], *, on_arrival: bool
+    ) -> None:
         self._log = log
         self._selection = selection
         self._since = since
+        self._kept = kept
         self._on_arrival = on_arrival
         self._checked_until = 0
         # By number, because a call that was cleared during a pause is listed again.
@@ -60,7 +73,8 @@ class _Arrivals:
 
     def _is_selected(self, call: SeenCall) -> bool:
         may_be_served_now = not self._on_arrival and not call.served_number and call.has_succeeded is None
-        if max(call.number, call.served_number) <= self._since and not may_be_served_now:
+        is_old = max(call.number, call.served_number) <= self._since and call.number not in self._kept
+        if is_old and not may_be_served_now:
             return False
         # On a watch stream, only a request for a new watch counts.
         return self._selection.matches(call) and (call != WATCH or bool(call.access.reads))
@@ -85,6 +99,7 @@ async def wait_for_call(
     count: int,
     timeout: float,
     unserved: bool = False,
+    repetition: Repetition | None = None,
 ) -> SeenCall:
     """Wait until ``count`` matching calls have succeeded, and return the last one.
 
@@ -95,7 +110,8 @@ async def wait_for_call(
     """
     check_wait(timeout, count)
     check_flag("unserved", unserved)
-    arrivals = _Arrivals(log, selection, timeline.test_began, on_arrival=unserved)
+    since, kept = (repetition.fault.number, repetition.kept) if repetition else (timeline.test_began, ())
+    arrivals = _Arrivals(log, selection, since, kept, on_arrival=unserved)
     needed, unseen = selection.skip + count, blind_spot()
     if await timeline.wait_until(lambda: arrivals.update() >= needed, timeout):
         calls = list(arrivals.counted.values())[selection.skip : needed]
@@ -105,7 +121,13 @@ async def wait_for_call(
 
     found = max(0, len(arrivals.counted) - selection.skip)
     too_few = f"only {found} of {count} calls" if found else "no call"
-    unread = (entry.id for entry in timeline if arrivals.may_match_unread(entry))
+    unread = (entry.id for entry in timeline if arrivals.may_match_unread(entry) and entry.id > since)
+    within = f"within {timeout:g} s"
+    if repetition:
+        within += (
+            f" (this wait repeats an earlier one, so it needs a call after [{repetition.fault.text}], or an "
+            "open watch; remove it if the program need not call again)"
+        )
     if others := {
         each for each in (*arrivals.failed, *arrivals.pending, *unread) if each > timeline.test_began
     }:
@@ -113,7 +135,7 @@ async def wait_for_call(
 
         shown = [entry for entry in timeline if entry.kind == "call" and entry.id in others][-_SHOWN_CALLS:]
         raise InconclusiveError(
-            f"{too_few} succeeded for {selection} within {timeout:g} s, and {counted(len(others), 'call')} "
+            f"{too_few} succeeded for {selection} {within}, and {counted(len(others), 'call')} "
             "failed or had no response yet. The program may not have recovered. Only if the test means "
             "to wait for such a call, pass unserved=True. The latest ones:\n" + "\n".join(as_lines(shown))
         )
@@ -121,10 +143,10 @@ async def wait_for_call(
         raise InconclusiveError(f"cannot tell whether there were enough calls of {selection}: {FORGOTTEN}")
     if unseen := unseen or blind_spot():
         raise InconclusiveError(
-            f"{too_few} matched {selection} within {timeout:g} s, but calls {unseen} can't be seen. To check "
+            f"{too_few} matched {selection} {within}, but calls {unseen} can't be seen. To check "
             f"that a client makes no call, first let it reach a server{describe_activity(timeline)}"
         )
-    raise TimeoutError(f"{too_few} matched {selection} within {timeout:g} s{describe_activity(timeline)}")
+    raise TimeoutError(f"{too_few} matched {selection} {within}{describe_activity(timeline)}")
 
 
 async def _wait_until_settled(timeline: Timeline, calls: list[SeenCall]) -> None:

@@ -57,6 +57,7 @@ _CALLS = (
             Argument("applied", Kind.BOOLEAN, "Apply each call before it fails.", False),
             *_CALL_FILTERS,
         ],
+        Kind.FAILURE,
         by="faults",
     ),
     Command(
@@ -88,7 +89,15 @@ _CALLS = (
         "drop_answer",
         "Apply the next selected calls, but never respond. The test fails if too few calls arrive.",
         [_METHOD, _TIMES, *_CALL_FILTERS],
+        Kind.FAILURE,
         by="faults",
+    ),
+    Command(
+        "end_failure",
+        "Stop failing calls or dropping responses. The test still fails if too few calls have arrived. "
+        "A second call does nothing.",
+        [Argument("failure", Kind.FAILURE, "The result of `fail` or `drop_answer`.")],
+        by="handles",
     ),
     Command(
         "hold",
@@ -124,7 +133,8 @@ _CALLS = (
     ),
     Command(
         "wait_for_call",
-        "Wait until selected calls have succeeded, and return the last one. Past calls count too. A call has "
+        "Wait until selected calls have succeeded, and return the last one. Past calls count too, but a wait "
+        "that is repeated after a fault counts only the calls since that fault, and open watches. A call has "
         "succeeded if its client has a response without an error, its watch exists, or it has its place in a "
         "lock's queue. When the time is up, the wait fails. It is a timeout only if no selected call has "
         "failed, has no response yet, or may be forgotten.",
@@ -141,7 +151,8 @@ _CALLS = (
     Command(
         "calls_matching",
         "Return the selected past calls, oldest first. The server keeps the latest 10,000 calls, or more if "
-        "its environment sets `RUSD_MAX_CALLS`. If older ones may match, this fails.",
+        "its environment sets `RUSD_MAX_CALLS`. If older ones may match, this fails. It also fails instead "
+        'of returning nothing during a "refused" or "down" outage for the selected client.',
         [_ANY_METHOD, *_CALL_FILTERS],
         Kind.CALLS,
         by="faults",
@@ -199,15 +210,17 @@ _SERVER = (
     Command(
         "outage",
         "Make the server unavailable until the outage is ended. The test fails if no client uses the "
-        "address at any time in the test.",
+        'address at any time in the test. For "refused" and "down", it fails only if the outage is for one '
+        "client, and a program uses the server's own address instead.",
         [
             Argument(
                 "kind",
                 Kind.TEXT,
                 '"refused" closes and refuses connections. '
                 '"down" kills the server, and restarts it when the outage ends. '
-                '"no leader" fails all calls with that error. "cut off" acts like a partitioned '
-                'member, whose data gets stale. "silent" keeps connections open, but never responds.',
+                '"cut off" acts like a partitioned member, whose data gets stale. "no leader" does the same, '
+                "but a call that would time out fails at once with that error. "
+                '"silent" keeps connections open, but never responds.',
                 "refused",
                 is_leading=True,
             ),
@@ -362,7 +375,7 @@ _HINTS = (
             Argument(
                 "name",
                 Kind.TEXT,
-                '"no-watch", "missed-nothing", "renewed-lease" or "forgotten-calls".',
+                '"no-watch", "missed-nothing", "renewed-lease", "etcd-bug" or "forgotten-calls".',
             )
         ],
         by="faults.hints.ignore",

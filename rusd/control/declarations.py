@@ -37,6 +37,7 @@ class Kind(enum.Enum):
     LEASE_ID = "lease id"
     HOLD = "hold id"
     DELAY = "delay id"
+    FAILURE = "failure id"
     OUTAGE = "outage id"
     CHECKPOINT = "checkpoint id"
 

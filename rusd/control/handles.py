@@ -1,4 +1,4 @@
-"""Numeric ids for holds, delays, outages and checkpoints, which stand in for objects in the control API."""
+"""Numeric ids for faults and checkpoints, which stand in for objects in the control API."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rusd.control.outages import Power
 
 
 class Handles:
-    """Maps ids to the holds, delays, outages and checkpoints of one server, cluster or proxy.
+    """Maps ids to the holds, delays, failures, outages and checkpoints of one server, cluster or proxy.
 
     ``power`` is required for "down" outages.  Methods raise :class:`ValueError` for invalid arguments.
     """
@@ -27,6 +27,7 @@ class Handles:
         self._last_checkpoint = 0
         self._last_hold = 0
         self._last_delay = 0
+        self._last_failure = 0
         self._last_outage = 0
 
     @property
@@ -70,6 +71,17 @@ class Handles:
         if not 0 < delay <= self._last_delay:
             raise ValueError(f"there is no delay {delay}; pass the id that /delay returned")
         await self._faults.end_delay(delay)
+
+    def add_failure(self, failure: int) -> int:
+        """Register the id of a new failure, and return it."""
+        self._last_failure = failure
+        return failure
+
+    async def end_failure(self, failure: int) -> None:
+        """End a failure.  Does nothing if it has already ended."""
+        if not 0 < failure <= self._last_failure:
+            raise ValueError(f"there is no failure {failure}; pass the id from /fail or /drop-answer")
+        await self._faults.end_failure(failure)
 
     async def outage(self, kind: str, client: str | None) -> int:
         """Begin an outage, and return its id."""

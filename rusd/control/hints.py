@@ -18,12 +18,14 @@ NO_WATCH = "no-watch"
 MISSED_NOTHING = "missed-nothing"
 RENEWED_LEASE = "renewed-lease"
 FORGOTTEN_CALLS = "forgotten-calls"
+ETCD_BUG = "etcd-bug"
 
 TEXTS: Mapping[str, str] = {
     MISSED_NOTHING: "The history was compacted, but the watch had not missed any events. Change two keys "
     'during hold_events(), and then call break_watches("required revision has been compacted").',
     RENEWED_LEASE: "advance() expired a lease that its client had renewed. To expire only some leases, call "
     "expire_leases(). To check that renewals have stopped, wait for a short TTL to run out.",
+    ETCD_BUG: "etcd 3.7.5 has a bug here that rusd does not have. It could {effects}.",
 }
 """The text of each hint, keyed by name."""
 
@@ -53,6 +55,7 @@ class Hints:
         self.test_number = 0
         """How many tests have ended.  Each helper calls :meth:`take` between two tests."""
         self._mutes = 0
+        self._etcd_bugs: set[str] = set()
         self._refusals_at_compaction: int | None = None
         self._single_renewals: OrderedDict[int, Callable[[], bool]] = OrderedDict()
 
@@ -74,7 +77,8 @@ class Hints:
         self._given, self.ignored, self._refusals_at_compaction = set(), set(), None
         self.test_number += 1
         self._timeline.must_be_complete = True
-        return {name: text for name, text in TEXTS.items() if name in names}
+        effects, self._etcd_bugs = ". It could also ".join(sorted(self._etcd_bugs)), set()
+        return {name: text.format(effects=effects) for name, text in TEXTS.items() if name in names}
 
     @property
     def is_muted(self) -> bool:
@@ -123,6 +127,12 @@ class Hints:
             self.give(RENEWED_LEASE)
 
     # -- what clients do
+
+    def avoided_etcd_bug(self, effect: str) -> None:
+        """Record a request that could have the wrong ``effect`` on etcd."""
+        if not self.is_muted:
+            self._given.add(ETCD_BUG)
+            self._etcd_bugs.add(effect)
 
     def renewed_once(self, lease: int, is_hindered: Callable[[], bool]) -> None:
         """Record a renewal from a client that opens a new stream for each renewal.

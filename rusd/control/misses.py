@@ -14,6 +14,7 @@ _INTENDED = "If that is intended, call clear_faults()"
 class _Expectation:
     problem: str
     has_hit: Callable[[], object]
+    is_proven: Callable[[], bool]
 
 
 class Misses:
@@ -34,12 +35,13 @@ class Misses:
         """Whether a fault that begins now must hit something."""
         return not self._hints.is_muted
 
-    def expect(self, has_hit: Callable[[], object], problem: str) -> None:
-        """Report ``problem`` unless ``has_hit`` becomes true.  Once true, it must stay true."""
+    def expect(
+        self, has_hit: Callable[[], object], problem: str, is_proven: Callable[[], bool] = lambda: True
+    ) -> None:
+        """Report ``problem`` while it ``is_proven``, unless ``has_hit`` becomes true, which must be final."""
         if self.is_checking:
-            self._open = [
-                each for each in (*self._open, _Expectation(problem, has_hit)) if not each.has_hit()
-            ]
+            new = _Expectation(problem, has_hit, is_proven)
+            self._open = [each for each in (*self._open, new) if not each.has_hit()]
 
     def add(self, problem: str) -> None:
         """Record that a fault which takes effect at once has hit nothing."""
@@ -60,17 +62,27 @@ class Misses:
         }
 
     def expect_use(self, client: str | None, problem: str) -> None:
-        """Report ``problem`` unless this test uses the address of ``client`` (None: any) at some time.
-
-        An outage can't ask for more, because the server doesn't see the connections that are refused.
-        """
+        """Report ``problem`` unless this test uses the address of ``client`` (None: any) at some time."""
         test = self._hints.test_number
         if all(each.problem != problem for each in self._open):  # a test may ask in a loop
             self.expect(lambda: self._last_uses.get(client, -1) >= test, problem)
 
+    def expect_no_mix_up(self, client: str, problem: str) -> None:
+        """Report ``problem`` if this test uses the server's own address, but never that of ``client``.
+
+        An unused address alone proves nothing if it refuses connections, because the server can't see those.
+        A client that fails over to another member has shown that it has the right addresses.
+        """
+        test, anywhere = self._hints.test_number, (self._cluster or self)._last_uses
+        self.expect(
+            lambda: anywhere.get(client, -1) >= test, problem, lambda: self._last_uses.get("", -1) >= test
+        )
+
     def describe(self) -> list[str]:
         """Return a message for each fault that has hit nothing.  Safe to call from any thread."""
-        problems = dict.fromkeys(each.problem for each in self._open if not each.has_hit())
+        problems = dict.fromkeys(
+            each.problem for each in self._open if each.is_proven() and not each.has_hit()
+        )
         return [f"{problem}. {_INTENDED}" for problem in problems]
 
     def clear(self) -> None:

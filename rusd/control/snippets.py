@@ -17,7 +17,9 @@ from rusd.control.declarations import Argument, Command, Kind, Target
 JAVA_NAMES = {"wait": "await", "notify": "notifyClients"}
 """Replacements for names that clash with methods of Java's ``Object``."""
 
-_VARIABLES = {Kind.HOLD: "hold", Kind.DELAY: "delay", Kind.OUTAGE: "outage", Kind.CHECKPOINT: "checkpoint"}
+_VARIABLES = {
+    kind: kind.name.lower() for kind in (Kind.HOLD, Kind.DELAY, Kind.FAILURE, Kind.OUTAGE, Kind.CHECKPOINT)
+}
 
 
 @attrs.frozen

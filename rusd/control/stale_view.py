@@ -1,4 +1,4 @@
-"""What a member still knows during a "cut off" outage: its state at the beginning, and nothing newer.
+"""What a member still knows during a leaderless outage: its state at the beginning, and nothing newer.
 
 The server's data keeps changing, so a call that the member answers by itself is read from the history.
 """

@@ -26,7 +26,8 @@ JSON = (b"Content-Type", b"application/json")
 
 _JSON_TYPES: dict[Kind, Any] = {
     Kind.BOOLEAN: bool,
-    **dict.fromkeys((Kind.INTEGER, Kind.REVISION, Kind.HOLD, Kind.DELAY, Kind.OUTAGE, Kind.CHECKPOINT), int),
+    **dict.fromkeys((Kind.INTEGER, Kind.REVISION, Kind.CHECKPOINT), int),
+    **dict.fromkeys((Kind.HOLD, Kind.DELAY, Kind.FAILURE, Kind.OUTAGE), int),
     **dict.fromkeys((Kind.NUMBER, Kind.SECONDS), float),
     **dict.fromkeys((Kind.TEXT, Kind.BYTES, Kind.CLIENT), str),
     Kind.PREFIXES: list[str],
@@ -83,7 +84,7 @@ class Codec:
             return json_response({"result": None} if self._command.result is Kind.VALUE else {})
         return json_response({"result": self._encode(result)})
 
-    def _encode(self, result: Any) -> object:
+    def _encode(self, result: Any) -> object:  # noqa: PLR0911 - one for each kind of result
         match self._command.result:
             case Kind.VALUE:
                 return self._text(result)
@@ -108,6 +109,8 @@ class Codec:
                 return self._handles.add_hold(result)
             case Kind.DELAY:
                 return self._handles.add_delay(result)
+            case Kind.FAILURE:
+                return self._handles.add_failure(result)
             case Kind.CHECKPOINT:
                 return self._handles.add_checkpoint(result)
         return result

@@ -152,6 +152,10 @@ class Hooks:
         """
         return None
 
+    def observe_etcd_bugs(self) -> Callable[[str], None] | None:
+        """Return a callback that receives the effect of each etcd bug that the server avoids, or None."""
+        return None
+
     def choose_node(self, node_class: type[Any]) -> type[Any]:
         """Return the class to use for the server's :class:`rusd.raft.Node`.  The default implementation
         returns ``node_class``.  To see what goes wrong without one of Raft's rules, return a subclass that

@@ -472,6 +472,7 @@ def _build_context(
         hurry_compactions=observer.compactor.hurry,
         crash_point=environment.crash_point,
         budget=budget,
+        on_etcd_bug=environment.hooks.observe_etcd_bugs(),
     )
 
 

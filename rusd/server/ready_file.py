@@ -24,7 +24,7 @@ PARENT = os.getppid()
 
 PARENT_CHECK_SECONDS = 1.0
 
-API_VERSION = 1
+API_VERSION = 2
 """The version of the control API.  The helpers for Go, Node and Java refuse a server with a lower one."""
 
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from rusd.testing.cluster import Cluster
     from rusd.testing.etcd import Etcd
     from rusd.testing.fault_disk import FaultDisk
-    from rusd.testing.handles import Address, Delay, Held, Outage
+    from rusd.testing.handles import Address, Delay, Failure, Held, Outage
     from rusd.testing.kit import ApplyGate, ListSink, local_config, make_environment
     from rusd.testing.member import Member
     from rusd.testing.threads import InlineThreads
@@ -57,6 +57,7 @@ __all__ = [
     "Cluster",
     "Delay",
     "Etcd",
+    "Failure",
     "FaultDisk",
     "Held",
     "InconclusiveError",
@@ -84,6 +85,7 @@ _MODULES = {
     "Checkpoint": "rusd.control.data",
     "Cluster": "rusd.testing.cluster",
     "Delay": "rusd.testing.handles",
+    "Failure": "rusd.testing.handles",
     "Etcd": "rusd.testing.etcd",
     "FaultDisk": "rusd.testing.fault_disk",
     "Held": "rusd.testing.handles",

@@ -20,7 +20,7 @@ from rusd.environment import RealClock
 from rusd.testing.call_list import LatestCalls
 from rusd.testing.etcd_binary import refuse
 from rusd.testing.event_loop import EventLoop
-from rusd.testing.handles import Address, Delay, Held, Outage, name_of
+from rusd.testing.handles import Address, Delay, Failure, Held, Outage, name_of
 from rusd.testing.patched_python import real_files
 from rusd.testing.threads import EndingThreads
 
@@ -179,7 +179,9 @@ class Faulty:
         Raises:
             ValueError: The method or the client is unknown, or ``key`` or ``prefix`` is given for a method
                 without keys.
-            rusd.testing.InconclusiveError: The server has forgotten calls of this test that may match.
+            rusd.testing.InconclusiveError: The server has forgotten calls of this test that may match.  Or
+                no call matches during a "refused" or "down" outage for ``client``, whose attempts the server
+                can't see.  Without ``client``, only an outage for all clients has this effect.
 
         Example:
             def test_the_job_is_written_once(etcd, client):
@@ -236,9 +238,13 @@ class Faulty:
         place in the queue of a lock or an election.  A transaction whose comparison fails has succeeded, but
         a renewal of an expired lease has not.  So after a fault, this waits for the program's retry.
 
-        Earlier calls in the same test count too, as long as they are still in :attr:`calls`.  So to wait for
-        a second write, or for the new watch after a restart, pass ``count=2``, or call :meth:`clear_calls`
-        after the first.
+        Earlier calls in the same test count too, as long as they are still in :attr:`calls`.  So a first wait
+        after a fault also counts the calls before it.  To wait for a second write, pass ``count=2``, or call
+        :meth:`clear_calls` after the first.
+
+        If a fault has begun or ended since the same wait last returned, only the calls since then count, and
+        the watches that are still open.  So wait for a watch, break it, and wait again to check that the
+        program reopens it.  A wait with a higher ``count`` or other filters is not the same wait.
 
         With ``unserved=True``, every call counts when it arrives.  Use that to wait for a call that fails, is
         held, or hangs at a paused member.  A client library's own retries count too, so ``count=3`` can be
@@ -336,7 +342,7 @@ class Faulty:
         prefix: Text | None = None,
         client: str | Address | None = None,
         skip: int = 0,
-    ) -> None:
+    ) -> Failure:
         """Make the next matching calls fail with one of etcd's errors.
 
         If several planned errors match a call, it gets the one that was planned first.  A stream such as
@@ -354,7 +360,7 @@ class Faulty:
                 ``"KV/*"``.  See :meth:`calls_matching` for details.
             error: An etcd error message, such as "request timed out", "no leader" or "too many requests".
                 The prefix "etcdserver: " can be left out.
-            times: The number of calls to fail.  None fails all of them, until :meth:`clear_faults`.  In that
+            times: The number of calls to fail.  None fails all of them, until the failure is ended.  In that
                 case, at least one call must arrive.
             applied: If true, the server applies each call before it fails.  Real clients see this when a
                 write commits after its timeout.  The only streaming method that supports this is
@@ -364,6 +370,9 @@ class Faulty:
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to let through first.
+
+        Returns:
+            A :class:`~rusd.testing.Failure`.  To end it, use a ``with`` block or :meth:`Failure.end`.
 
         Raises:
             ValueError: An argument is invalid, such as an unknown method, error or client.  The message says
@@ -380,7 +389,10 @@ class Faulty:
                 assert etcd.get("jobs/1") == b"done"
         """
         which = _selected(key, prefix, client, skip)
-        self._loop.call(lambda: self._faults.fail(method, error, times=times, applied=applied, **which))
+        failure = self._loop.call(
+            lambda: self._faults.fail(method, error, times=times, applied=applied, **which)
+        )
+        return Failure(self._loop, partial(self._faults.end_failure, failure))
 
     def delay(
         self,
@@ -396,7 +408,7 @@ class Faulty:
         """Delay the matching calls before the server applies them.
 
         A call is applied even if its client gives up during the delay.  The test fails if no call is delayed
-        (see :meth:`check_faults`).
+        (see :meth:`check_faults`).  The end of the delay releases its calls, so check a deadline before that.
 
         This simulates a slow network.
 
@@ -426,7 +438,7 @@ class Faulty:
                 began = time.monotonic()
                 with etcd.delay("read", 0.2):
                     client.get("jobs/1")
-                assert time.monotonic() - began >= 0.2
+                    assert time.monotonic() - began >= 0.2
         """
         which = _selected(key, prefix, client, skip)
         delay = self._loop.call(lambda: self._faults.delay(method, seconds, times=times, **which))
@@ -441,7 +453,7 @@ class Faulty:
         prefix: Text | None = None,
         client: str | Address | None = None,
         skip: int = 0,
-    ) -> None:
+    ) -> Failure:
         """Apply the next matching calls, but don't answer them.  Their clients wait until they give up.
 
         The only streaming method that supports this is "KV/RangeStream".  If fewer than ``times`` calls
@@ -453,13 +465,16 @@ class Faulty:
         Args:
             method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
                 ``"KV/*"``.  See :meth:`calls_matching` for details.
-            times: The number of responses to drop.  None drops all of them, until :meth:`clear_faults`.  In
+            times: The number of responses to drop.  None drops all of them, until the failure is ended.  In
                 that case, at least one call must arrive.
             key: Select only calls that name this key, or a range that includes it.
             prefix: Select only calls that name a key with this prefix.  Pass ``key`` or ``prefix``, not both.
             client: Select only calls from this client.  Pass an address from :meth:`address_for`, or its
                 name.
             skip: The number of matching calls to let through first.
+
+        Returns:
+            A :class:`~rusd.testing.Failure`.  To end it, use a ``with`` block or :meth:`Failure.end`.
 
         Raises:
             ValueError: ``method`` selects only streams, or another argument is invalid.
@@ -477,7 +492,8 @@ class Faulty:
                 assert etcd.get("jobs/1") == b"done"
         """
         which = _selected(key, prefix, client, skip)
-        self._loop.call(lambda: self._faults.drop_answer(method, times=times, **which))
+        failure = self._loop.call(lambda: self._faults.drop_answer(method, times=times, **which))
+        return Failure(self._loop, partial(self._faults.end_failure, failure))
 
     def hold(
         self,
@@ -622,11 +638,11 @@ class Faulty:
           that fails while etcd runs.
         * "down": The server dies as with ``kill -9``, and starts again at the end.  As in etcd, each lease is
           then reset to its full TTL, and clients must log in again.
-        * "no leader": Streams end, and calls fail with this error.  This simulates a member that is cut off,
-          but etcd treats only the clients that require a leader in this way.
         * "cut off": The server acts like a member that is partitioned from the others, which keep running.
           It answers serializable reads with the data from the beginning of the outage.  If that revision has
           been compacted, they time out after 7 s, as all other reads and writes do.
+        * "no leader": The same as "cut off", except that a call that would time out fails immediately with
+          this error.
         * "silent": Connections stay open, but nothing is answered.  The waiting calls are applied when the
           outage ends.  This simulates a network that stops forwarding, or SIGSTOP.  etcd applies only some of
           the writes whose clients have given up.
@@ -635,9 +651,11 @@ class Faulty:
         server, such as :meth:`put` and :meth:`restart`, raise :class:`RuntimeError`.  During the other kinds,
         leases keep ageing, and the test's own methods work.
 
-        With "cut off", a client that requires a leader gets "no leader" immediately.  Other watches stay
-        open without events.  With "cut off" and "no leader", a ``Lock`` or ``Campaign`` that already waits
-        gets no response until the end, and ``/health`` and ``/readyz`` answer 503.
+        With "cut off" and "no leader", a client that requires a leader gets "no leader" immediately.  Other
+        watches stay open without events.  A ``Lock`` or ``Campaign`` that already waits gets no response
+        until the end, and ``/health`` and ``/readyz`` answer 503.
+
+        An outage can fall between two calls, so end it only after your program has seen an error.
 
         An outage covers all client URLs of a member.  On a cluster, it affects all members.
 
@@ -714,7 +732,7 @@ class Faulty:
         """Drop all planned errors, delays and dropped responses, release all holds, and end all outages.
 
         This also says that it was intended if a fault has hit nothing, even if that fault has ended.  So to
-        end a hold, a delay or an outage, prefer its ``with`` block, which keeps :meth:`check_faults` working.
+        end one fault, prefer its ``with`` block, which keeps :meth:`check_faults` working.
 
         This waits until the released calls are applied.  A call that is already being delayed still waits out
         its delay, and a dropped response is never sent.
@@ -726,10 +744,10 @@ class Faulty:
         fixtures call it after each test.
 
         Example:
-            def test_writes_work_again(etcd, client):
+            def test_a_read_needs_no_write(etcd, client):
                 etcd.fail("write", "too many requests", times=None)
-                etcd.clear_faults()
-                client.put("jobs/1", "done")
+                assert client.get("jobs/1") == []
+                etcd.clear_faults()  # the fault was meant to hit nothing
         """
         must_wait = bool(self._faults.holds or self._faults.outages)
         self._loop.call(self._faults.clear)
@@ -761,8 +779,9 @@ class Faulty:
         * :meth:`hold_events` and :meth:`lag_events` need an event.
         * :meth:`break_watches`, :meth:`break_renewals` and :meth:`expire_logins` need a watch, a stream and
           a token.
-        * :meth:`outage` needs a connection or a call at its address, at any time in the test.  The server
-          can't see a connection that it refuses.
+        * :meth:`outage` needs a connection or a call at its address, at any time in the test.  But the server
+          can't see a connection that it refuses.  So a "refused" or "down" outage fails the test only if its
+          ``client`` never uses its address, while a program uses the server's own.
         * A member must reach its crash point, unless it only sleeps there.
 
         If a fault is meant to hit nothing, call :meth:`clear_faults` after it.  Faults from the explorer or
@@ -796,6 +815,8 @@ class Faulty:
           fault in the way.  Use :meth:`expire_leases` instead.  The server can't see that a client has
           stopped renewing, unless it closes its stream.  If it opens a stream for each renewal, the hint
           appears only if other leases end too.
+        * "etcd-bug": A call could trigger a bug of etcd that rusd does not have.  The hint says what etcd
+          would do, and names the bug as docs/reference/compatibility.md does.
 
         Two more names turn off a check that would fail the test:
 

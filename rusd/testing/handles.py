@@ -1,4 +1,4 @@
-"""Handles that tests use to target and end faults: per-client addresses, holds, delays and outages."""
+"""Handles that tests use to target and end faults, such as per-client addresses, holds and outages."""
 
 from __future__ import annotations
 
@@ -171,6 +171,18 @@ class _Period:
         return self
 
     def __exit__(self, *_details: object) -> None:
+        self._finish()
+
+
+class Failure(_Period):
+    """Errors or dropped responses for the next calls.  :meth:`Member.fail` and :meth:`Member.drop_answer`
+    return this object.  With ``times=None``, use it in a ``with`` block, which ends it on exit.
+    """
+
+    def end(self) -> None:
+        """End the failure.  The test still fails if too few calls have arrived, and a dropped response is
+        never sent.  A second call does nothing.
+        """
         self._finish()
 
 

@@ -10,7 +10,7 @@ import trio
 
 from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.testing import Cluster, Etcd, InconclusiveError
-from tests.control.targets import Renewals, Watches, refusal
+from tests.control.targets import COMPACTED, Renewals, Watches, refusal
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 
@@ -70,8 +70,7 @@ def test_only_the_retry_counts_and_the_attempt_is_no_timeout(target, other, name
     attempt.cancel()
     (entry,) = (each for each in target.timeline if each.call == "KV/Put")
     eventually(lambda: entry.is_done or entry.gave_up, "the client has given up")
-    if fault is not None:
-        fault.__exit__(None, None, None)  # a late write is applied, but its client has no response
+    fault.__exit__(None, None, None)  # a late write is applied, but its client has no response
     with pytest.raises(InconclusiveError, match="pass unserved=True"):
         target.wait_for_call("write", timeout=0)
     with pytest.raises(TimeoutError):
@@ -297,3 +296,94 @@ def test_an_inconclusive_wait_points_at_the_test(target, other):
     with pytest.raises(InconclusiveError) as raised:
         target.wait_for_call("write", timeout=0)
     assert not [entry for entry in raised.traceback if entry.path.name == "awaited_calls.py"]
+
+
+WATCH_FAULTS = {
+    "break": lambda etcd: etcd.break_watches(),
+    "compaction": lambda etcd: etcd.break_watches(COMPACTED),
+    "refused": lambda etcd: etcd.outage().end(),
+    "down": lambda etcd: etcd.outage("down").end(),
+    "restart": lambda etcd: etcd.restart(),
+}
+
+
+@pytest.mark.parametrize("name", WATCH_FAULTS)
+def test_a_wait_that_is_repeated_after_a_fault_needs_a_new_watch(name):
+    with Etcd() as etcd, Client(etcd.endpoint) as client, Watches(client, b"a/"):
+        etcd.wait_for_call("Watch/Watch", timeout=0)
+        WATCH_FAULTS[name](etcd)
+        for _ in range(2):
+            with pytest.raises(TimeoutError, match="this wait repeats an earlier one"):
+                etcd.wait_for_call("Watch/Watch", timeout=0)
+        with Client(etcd.address_for("again").endpoint) as again, Watches(again, b"b/"):
+            assert etcd.wait_for_call("Watch/Watch", timeout=0).client == "again"
+
+
+def test_a_repeated_wait_counts_an_open_watch_and_the_calls_since_the_first_fault(target, other):
+    other.put(b"k", b"old", other.grant(60))
+    with Watches(other, b"a/"):
+        for method in ("write", "Watch/Watch", "write"):  # without a fault, a wait can be repeated
+            target.wait_for_call(method, timeout=0)
+        other.put(b"before", b"")
+        target.expire_leases(key="k")
+        target.wait_for_call("Watch/Watch", timeout=0)
+        with pytest.raises(TimeoutError, match=r"needs a call after \[expire the leases"):
+            target.wait_for_call("write", timeout=0)
+        other.put(b"k", b"new")
+        target.compact()
+        assert target.wait_for_call("write", timeout=0).request.value == b"new"
+
+
+@pytest.mark.parametrize("change", [{"count": 2}, {"unserved": True}, {"key": "a"}])
+def test_a_higher_count_or_another_filter_is_no_repetition(target, other, change):
+    other.put(b"a", b"")
+    target.wait_for_call("write", timeout=0)
+    other.put(b"b", b"")
+    target.compact()
+    target.wait_for_call("write", timeout=0, **change)
+
+
+def test_a_repeated_wait_counts_a_call_that_was_held_until_then(target, other):
+    other.put(b"first", b"")
+    with target.hold("write") as held:
+        target.wait_for_call("write", timeout=0)
+        writing = begin_put(other, b"held")
+        held.wait(SECONDS)
+    assert target.wait_for_call("write", timeout=SECONDS).request.key == b"held"
+    writing.result()
+
+
+@pytest.mark.parametrize("is_cleared", [False, True])
+def test_a_wait_of_an_earlier_test_is_not_repeated(is_cleared):
+    with Etcd() as etcd, Client(etcd.endpoint) as client:
+        for _ in range(2):
+            client.put(b"k", b"")
+            etcd.compact()
+            etcd.wait_for_call("write", timeout=0)
+            if is_cleared:
+                etcd.clear_calls()
+            else:
+                etcd.timeline.test_began = etcd.timeline.last_number
+
+
+@pytest.mark.parametrize("locked_out", [None, "app"])
+def test_an_empty_list_of_calls_is_inconclusive_while_its_client_is_refused(target, locked_out):
+    with Client(target.address_for("app").endpoint) as app:
+        app.get(b"k")
+    with target.outage(client=locked_out):
+        assert target.calls_matching("read", client="app") == ["KV/Range"]
+        for client in {locked_out, "app"}:
+            with pytest.raises(InconclusiveError, match='during the "refused" outage'):
+                target.calls_matching("write", client=client)
+        if locked_out:  # a test may poll for the client that takes over
+            assert target.calls_matching("write") == target.calls_matching("write", client="other") == []
+    assert target.calls_matching("write", client="app") == []
+
+
+def test_a_list_of_calls_is_inconclusive_only_if_all_members_are_down():
+    with Cluster(2, heartbeat_interval=20, election_timeout=200) as cluster, cluster[0].outage("down"):
+        assert cluster.calls_matching("write") == []
+        with pytest.raises(InconclusiveError):
+            cluster[0].calls_matching("write")
+        with cluster[1].outage(), pytest.raises(InconclusiveError):
+            cluster.calls_matching("write")

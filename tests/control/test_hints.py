@@ -60,7 +60,7 @@ def test_a_hint_is_ignored_until_the_end_of_the_test(target, other, hints):
         target.compact()
         target.clear_faults()
         assert hints() == ["missed-nothing"]
-    with pytest.raises(ValueError, match="choose from: missed-nothing, renewed-lease, no-watch"):
+    with pytest.raises(ValueError, match="choose from: missed-nothing, renewed-lease, etcd-bug"):
         target.ignore_hint("watch")
 
 
@@ -129,3 +129,34 @@ def test_a_client_whose_member_is_isolated_cannot_renew(fault):
             fault(cluster, follower)
             cluster.advance(61)
         assert (cluster.leases(), cluster.take_hints()) == ([], {})
+
+
+def test_each_test_that_could_trigger_a_bug_of_etcd_gets_a_hint():
+    with Etcd() as etcd, Client(etcd.endpoint) as client:
+        client.put(b"plain", b"v")
+        client.put(b"leased", b"v", client.grant(60))
+        client.get(b"plain", keys_only=True)
+        assert not etcd.take_hints()
+        for _ in range(2):  # although the log warns only once
+            client.get(b"leased", keys_only=True)
+            assert etcd.take_hints()["etcd-bug"].endswith("with keys_only (KEYS_ONLY_LEASE).")
+        etcd.ignore_hint("etcd-bug")
+        client.get(b"leased", keys_only=True)
+        assert not etcd.take_hints()
+
+
+def test_the_hint_names_each_bug_of_each_member():
+    with Cluster(2) as cluster, Client(cluster[0].endpoint) as first, Client(cluster[1].endpoint) as second:
+        first.put(b"k", b"v", first.grant(60))
+        first.get(b"k", keys_only=True)
+        second.call("KV/Txn", rpc_pb2.TxnRequest(compare=[{"key": b"k"}]), rpc_pb2.TxnResponse)
+        hint = cluster.take_hints()["etcd-bug"]
+        assert "KEYS_ONLY_LEASE" in hint and "STALE_COMPARISON" in hint
+
+
+def test_the_kits_own_reads_during_an_outage_give_no_hint_about_etcd():
+    read = rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k", "serializable": True}}])
+    with Etcd() as etcd, Client(etcd.endpoint) as client, etcd.outage("cut off"):
+        etcd.put("k", "new")
+        client.call("KV/Txn", read, rpc_pb2.TxnResponse)
+        assert not etcd.take_hints()

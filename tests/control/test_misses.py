@@ -9,7 +9,7 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.control.spelling import respell
 from rusd.testing import Cluster, Etcd
-from tests.control.targets import Renewals, Watches
+from tests.control.targets import Renewals, Watches, refusal
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
 from tests.testing.pages import api_of
@@ -107,7 +107,7 @@ def test_ignoring_the_hint_excuses_a_missing_watch_in_this_test_only(target, is_
         target.check_faults()
 
 
-@pytest.mark.parametrize("kind", ["refused", "no leader", "cut off", "silent"])
+@pytest.mark.parametrize("kind", ["no leader", "cut off", "silent"])
 @pytest.mark.parametrize("when", ["before", "after", "in the previous test", "never"])
 def test_an_outage_needs_its_address_to_be_used_in_this_test(target, other, kind, when):
     address = target.address_for("outage")
@@ -134,6 +134,84 @@ def test_an_outage_needs_its_address_to_be_used_in_this_test(target, other, kind
             target.check_faults()
 
 
+@pytest.mark.parametrize(("kind", "client"), [("refused", None), ("down", None), ("refused", "app")])
+def test_a_program_may_meet_only_refused_connections(kind, client):
+    with Etcd() as etcd, Client(etcd.address_for("other").endpoint) as other:
+        address = etcd.address_for(client) if client else etcd
+        if client:
+            other.get(b"k")  # another named client proves nothing
+        with etcd.outage(kind, client=client), pytest.raises(ConnectionRefusedError):
+            socket.create_connection((address.host, address.port))
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_a_refused_outage_has_missed_if_the_program_uses_the_servers_own_address(size):
+    with Cluster(size) as cluster, Client(cluster[0].endpoint) as misdirected:
+        address = cluster.address_for("app")
+        cluster.outage(client=address).end()
+        cluster.check_faults()
+        misdirected.get(b"k")
+        with pytest.raises(AssertionError, match=f"its address {address.url}.* own, {cluster[0].url}"):
+            cluster.check_faults()
+        with Client(address.endpoints[-1]) as app:
+            app.get(b"k")
+
+
+def test_a_program_may_fail_over_from_a_member_that_refuses_it_from_the_start():
+    with Cluster(2) as cluster, Client(cluster[0].endpoint) as observer:
+        address = cluster.address_for("app")
+        with cluster[0].outage(client=address), Client(address.endpoints[1]) as app:
+            observer.get(b"k")
+            app.get(b"k")
+        cluster[1].outage().end()
+
+
+@pytest.mark.parametrize("method", ["fail", "drop_answer"])
+@pytest.mark.parametrize("prefix", ["jobs/", "job/"])
+def test_the_end_of_an_endless_failure_excuses_no_mistyped_prefix(target, other, method, prefix):
+    error = ["no leader"] if method == "fail" else []
+    with getattr(target, method)("write", *error, prefix=prefix, times=None) as failure:
+        attempt = begin_put(other, b"jobs/1")
+        target.wait_for_call("write", unserved=True, timeout=SECONDS)
+        attempt.cancel()
+    other.put(b"jobs/1", b"v")
+    failure.end()
+    if prefix == "jobs/":
+        target.check_faults()
+    else:
+        with pytest.raises(AssertionError, match=r"write of job/.* no matching call arrived\. If that is"):
+            target.check_faults()
+
+
+def test_ending_a_failure_leaves_the_others(target, other):
+    first = target.fail("write", "no leader", times=None)
+    target.fail("write", "too many requests")
+    assert "no leader" in refusal(other.put, b"k", b"v")
+    first.end()
+    assert "too many requests" in refusal(other.put, b"k", b"v")
+    target.check_faults()
+
+
+@pytest.mark.parametrize("is_ended", [False, True])
+def test_errors_that_are_left_over_suggest_an_endless_failure(target, other, is_ended):
+    failure = target.fail("write", "permission denied", times=5)
+    refusal(other.put, b"k", b"v")
+    if is_ended:
+        failure.end()
+    with pytest.raises(AssertionError, match=r"only 1 matching call arrived.*pass times=None"):
+        target.check_faults()
+
+
+def test_the_api_ends_a_failure_by_its_id():
+    with Etcd() as etcd, Client(etcd.endpoint) as client:
+        api = api_of(etcd.timeline_url)
+        failure = api("/fail", {"method": "write", "error": "no leader", "times": None})[1]["result"]
+        assert api("/end-failure", {"failure": failure + 1})[0] == 400
+        refusal(client.put, b"k", b"v")
+        assert api("/end-failure", {"failure": failure}) == (200, {})
+        client.put(b"k", b"v")
+
+
 def test_a_connection_without_a_call_is_enough_for_an_outage():
     with Etcd() as etcd, etcd.outage("silent"), socket.create_connection((etcd.host, etcd.port)):
         eventually(lambda: not etcd.unmet(), "the server has accepted the connection")
@@ -142,10 +220,10 @@ def test_a_connection_without_a_call_is_enough_for_an_outage():
 def test_an_outage_of_a_member_that_no_client_uses_fails_the_clusters_test():
     with Cluster(2) as cluster, Client(cluster[0].endpoint) as client:
         client.get(b"k")
-        cluster[0].outage().end()
-        cluster.outage().end()
+        cluster[0].outage("silent").end()
+        cluster.outage("silent").end()
         cluster.check_faults()
-        cluster[1].outage().end()
+        cluster[1].outage("silent").end()
         with pytest.raises(AssertionError, match=f"outage on {cluster[1].name} hit nothing"):
             cluster.check_faults()
         cluster.clear_faults()

@@ -11,7 +11,7 @@ from etcdpb import rpc_pb2, v3election_pb2, v3lock_pb2
 from rusd.control import leaderless
 from rusd.testing import Etcd
 from rusd.testing.real_etcd import RealEtcd
-from tests.control.targets import TARGETS, Watches, refusal, started
+from tests.control.targets import TARGETS, Renewals, Watches, refusal, started
 from tests.support.tools import etcd_binary
 from tests.support.waiting import eventually
 from tests.testing.clients import SECONDS, Client
@@ -19,6 +19,7 @@ from tests.testing.clients import SECONDS, Client
 KEYS = {"key": b"a/", "range_end": b"a0", "serializable": True}
 FUTURE = "etcdserver: mvcc: required revision is a future revision"
 TIMEOUT = "etcdserver: request timed out"
+NO_LEADER = "etcdserver: no leader"
 
 
 @pytest.fixture(scope="module", params=[*TARGETS, pytest.param("real", marks=pytest.mark.full)])
@@ -75,16 +76,35 @@ def test_each_local_call_repeats_its_response_from_before_the_outage(target, wor
     assert worker.get(b"a/1", serializable=True) == b"new"
 
 
-def test_a_read_times_out_if_its_revision_is_compacted(target, worker):
+@pytest.mark.parametrize(("kind", "error"), [("cut off", TIMEOUT), ("no leader", NO_LEADER)])
+def test_a_read_fails_if_its_revision_is_compacted(target, worker, kind, error):
     target.put("a/1", "old")
-    with target.outage("cut off", client="worker"):
+    with target.outage(kind, client="worker"):
         target.put("a/1", "new")
         target.compact()
         with Client(target.address_for("other").endpoints[-1]) as same_member:
             same_member.get(b"a/1")
-        assert refusal(lambda: ask(worker, "KV/Range", **KEYS)) == TIMEOUT
-        assert refusal(lambda: ask(worker, "KV/RangeStream", **KEYS)) == TIMEOUT
-        assert refusal(lambda: ask(worker, "KV/Txn", success=[{"request_range": KEYS}])) == TIMEOUT
+        assert refusal(lambda: ask(worker, "KV/Range", **KEYS)) == error
+        assert refusal(lambda: ask(worker, "KV/RangeStream", **KEYS)) == error
+        assert refusal(lambda: ask(worker, "KV/Txn", success=[{"request_range": KEYS}])) == error
+
+
+def test_no_leader_serves_stale_reads_leaves_streams_open_and_fails_other_calls_at_once(
+    target, worker, monkeypatch
+):
+    monkeypatch.setattr(leaderless, "TIMEOUT_SECONDS", float("inf"))
+    target.put("a/1", "old")
+    lease = worker.grant(60)
+    with Watches(worker, b"a/") as watches, Renewals(worker) as renewals:
+        renewals.renew(lease)
+        with target.outage("no leader", client="worker"):
+            target.put("a/1", "new")
+            assert worker.get(b"a/1", serializable=True) == b"old"
+            assert not ask(worker, "Maintenance/Status").leader
+            assert refusal(worker.get, b"a/1") == refusal(worker.put, b"k", b"v") == NO_LEADER
+            assert refusal(renewals.renew, lease) == NO_LEADER
+            assert [watch.events for watch in target.watches()] == [0]
+        assert watches.keys(1) == [b"a/1"]
 
 
 def test_overlapping_outages_show_the_oldest_data(target, worker):

@@ -23,7 +23,7 @@ import pytest
 from rusd.control import hints, outages
 from rusd.control.commands import commands_for
 from rusd.control.declarations import Target
-from rusd.testing import Cluster, Delay, Etcd, Held, Outage
+from rusd.testing import Cluster, Delay, Etcd, Failure, Held, Outage
 from rusd.vendoring import java, node
 from scripts.reference import USED_BY_RUSD
 from tests.control.test_api import Api as ApiClient
@@ -45,11 +45,16 @@ ONLY_IN_PYTHON = ("configure", "copy-log-to", "explore", "*-async")
 QUERIES = {"calls", "unmet", "timeline", "objects", "ready-file"}
 """The GET requests, which have no declaration."""
 
-ROUTES = {"Outage.end": "end-outage", "Delay.end": "end-delay", "check_faults": "unmet"}
+ROUTES = {
+    "Outage.end": "end-outage",
+    "Delay.end": "end-delay",
+    "Failure.end": "end-failure",
+    "check_faults": "unmet",
+}
 """The routes that are not named after their methods in Python."""
 ARGUMENTS = {"index": "member", "one": "member"}
 """The arguments that have a second name over HTTP, which Go uses."""
-SELVES = {Held: "hold", Outage: "outage", Delay: "delay"}
+SELVES = {Held: "hold", Outage: "outage", Delay: "delay", Failure: "failure"}
 """The id arguments that replace these objects over HTTP."""
 
 SERVER = "--data-dir=:memory: --control=127.0.0.1:0 --listen-client-urls=http://127.0.0.1:0 "
@@ -85,7 +90,7 @@ def python_commands(kit: type) -> Commands:
     """Return the methods of ``Etcd`` or ``Cluster``, and of the objects that they return."""
     return {
         route_of(owner, name): {SELVES.get(owner), *list(inspect.signature(method).parameters)[1:]} - {None}
-        for owner in (kit, Held, Outage, Delay)
+        for owner in (kit, Held, Outage, Delay, Failure)
         for name, method in python_members(owner).items()
         if inspect.isfunction(method)
     }
@@ -226,7 +231,7 @@ def without(features_of_kit: set[str], *patterns: str) -> set[str]:
     ("kit", "commands"),
     [
         ("Python", lambda: python_commands(Cluster) | {"leader": set()}),  # which is a property
-        ("Go", lambda: go_commands("Cluster", "Etcd", "Hold", "Outage", "Delay")),
+        ("Go", lambda: go_commands("Cluster", "Etcd", "Hold", "Outage", "Delay", "Failure")),
         ("Node", node_commands),
         ("Java", java_commands),
     ],
@@ -238,7 +243,7 @@ def test_each_helper_has_the_declared_commands_and_arguments(kit: str, commands)
 
 def test_a_single_server_has_the_commands_of_a_member() -> None:
     assert without(features(python_commands(Etcd)), *ONLY_IN_PYTHON) == declared(Target.MEMBER)
-    assert features(go_commands("Etcd", "Hold", "Outage", "Delay")) >= declared(Target.MEMBER)
+    assert features(go_commands("Etcd", "Hold", "Outage", "Delay", "Failure")) >= declared(Target.MEMBER)
 
 
 @pytest.mark.parametrize("target", [Target.SERVER, Target.MEMBER, Target.CLUSTER])
@@ -251,7 +256,7 @@ def test_the_routes_are_the_declared_ones(target: Target, apis: dict[str, Api]) 
 def test_python_has_the_declared_defaults(kit: type, target: Target) -> None:
     defaults = {
         (route_of(owner, name), ARGUMENTS.get(each.name, each.name)): each.default
-        for owner in (kit, Held, Outage, Delay)
+        for owner in (kit, Held, Outage, Delay, Failure)
         for name, method in python_members(owner).items()
         if inspect.isfunction(method)
         for each in inspect.signature(method).parameters.values()
@@ -291,8 +296,9 @@ def test_http_accepts_the_python_argument_names(kit: type, api_name: str, apis: 
         (Held, ["Hold"]),
         (Outage, ["Outage"]),
         (Delay, ["Delay"]),
+        (Failure, ["Failure"]),
     ],
-    ids=["Etcd", "Cluster", "Held", "Outage", "Delay"],
+    ids=["Etcd", "Cluster", "Held", "Outage", "Delay", "Failure"],
 )
 def test_go_methods_are_named_after_the_python_ones(owner: type, receivers: list[str]) -> None:
     in_go, declared = go_commands(*receivers), go_source.exported(GO_FILES)

@@ -90,7 +90,7 @@ def test_the_commands_work_and_have_the_right_types(project: Path, installed: di
     flags = ("--strict", "--module", "node16", "--target", "es2022", "commands.test.cts")
     run([program("node"), str(compiler), *flags], folder=project)
     command = [program("node"), "--test", "--test-reporter=tap", "commands.test.cjs"]
-    assert len(run(command, folder=project, extra=rusd_bin(installed))) == 5
+    assert len(run(command, folder=project, extra=rusd_bin(installed))) == 6
 
 
 def output_of(runner: str, tests: str, project: Path, installed: dict[str, str]) -> str:
@@ -150,9 +150,9 @@ def test_a_real_etcd_skips_the_tests_that_need_rusd(runner: str, project: Path, 
     variables = {"RUSD_ETCD_BINARY": str(etcd_binary()), "RUSD_TIMELINE_DIR": str(project / "new/pages")}
     output = output_of(runner, "skips.js", project, installed | variables)
     assert len(saved_pages(output, project / "new/pages")) == 1
-    totals = r"pass 1\n. fail 2\n. cancelled 0\n. skipped 5|2 failed\W+(1 passed\W+5 skipped|5 skipped, 1 )"
+    totals = r"pass 1\n. fail 2\n. cancelled 0\n. skipped 6|2 failed\W+(1 passed\W+6 skipped|6 skipped, 1 )"
     assert re.search(totals, output), output
-    assert output.count("needs rusd") == (4 if runner == "Vitest" else 5), output  # no reason if caught
+    assert output.count("needs rusd") == (5 if runner == "Vitest" else 6), output  # no reason if caught
     assert output.count("etcd timeline") == 1, output
     assert not re.search("it has continued$|no matching call", output, re.MULTILINE), output
 

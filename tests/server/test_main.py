@@ -108,7 +108,7 @@ def test_the_ready_file_describes_the_server_and_signals_change_the_log_level(ma
             "client_urls": ready.client_urls,
             "member_id": f"{header.member_id:x}",
             "cluster_id": f"{header.cluster_id:x}",
-            "api_version": 1,
+            "api_version": 2,
             "pid": os.getpid(),
         }
         signal.raise_signal(signal.SIGUSR1)

@@ -42,16 +42,9 @@ LEADERLESS_MEMBERS = (
 DIFFERENCES = [
     Difference(
         ("no-leader-calls",),
-        "This outage says that it treats each call as one that requires a leader, and those calls match.  "
-        'etcd gives other calls stale data, a timeout or a silent watch.  outage("cut off") does that too.',
-        {
-            "* by gRPC | * by JSON": ("UNAVAILABLE: no leader", "*"),
-            "* by gRPC, afterwards | * by JSON, afterwards": (
-                "",
-                "ok*",
-            ),
-        },
-        rule=Rule.ONE_KIND,
+        'A call that would time out on etcd fails at once with "no leader".',
+        {"* by gRPC | * by JSON": ("UNAVAILABLE: no leader", "*request timed out*")},
+        rule=Rule.SAVES_A_WAIT,
     ),
     Difference(
         ("no-leader-calls", "cut-off-calls"),

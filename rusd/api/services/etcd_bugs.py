@@ -11,6 +11,8 @@ from enum import Enum
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from rusd.base.logs import Logger
 
 WARNING = "etcd 3.7.5 has a bug here that rusd does not have"
@@ -47,14 +49,17 @@ class EtcdBug(Enum):
 
 
 class EtcdBugs:
-    """Logs a warning the first time that a server avoids each etcd bug."""
+    """Logs a warning the first time that a server avoids each etcd bug.  Calls ``observer`` every time."""
 
-    def __init__(self, log: Logger) -> None:
+    def __init__(self, log: Logger, observer: Callable[[str], None] | None = None) -> None:
         self._log = log
+        self._observer = observer
         self._logged: set[EtcdBug] = set()
 
     def avoided(self, bug: EtcdBug) -> None:
         """Report that a request could have triggered ``bug`` on etcd."""
+        if self._observer is not None:
+            self._observer(f"{bug.value} ({bug.name})")
         if bug not in self._logged:
             self._logged.add(bug)
             self._log.warn(WARNING, bug=bug.name, etcd_would=bug.value)

@@ -313,7 +313,8 @@ class KVService:
     def _read(self, request: TxnRequest, build_response: Callable[[], Answer]) -> Answer | PendingAnswer:
         """Serve a read-only transaction.  It is linearizable unless all its ranges are serializable."""
         if not request.success and not request.failure:
-            self._context.etcd_bugs.avoided(EtcdBug.STALE_COMPARISON)
+            if request.compare:
+                self._context.etcd_bugs.avoided(EtcdBug.STALE_COMPARISON)
         elif is_serializable(request):
             return self._context.answer(build_response)
         return self._context.read(build_response)

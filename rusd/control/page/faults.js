@@ -13,7 +13,7 @@ const CALL_FAULTS = {
 const OUTAGES = {
   refused: "Connections are closed, and new ones are refused.",
   silent: "Connections stay open, but the server never responds.",
-  "no leader": 'All calls and streams fail with "no leader".',
+  "no leader": 'The server acts like a partitioned member: writes fail with "no leader", and watches get no events.',
   "cut off": "The server acts like a partitioned member: writes time out, and watches get no events.",
   down: "The server is killed for all clients. It restarts with its data when the outage ends.",
 };

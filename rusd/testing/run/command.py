@@ -179,6 +179,8 @@ def _run_command(job: Job, options: argparse.Namespace, variables: Mapping[str, 
     elif is_long:
         with contextlib.suppress(RunError):  # the command has passed
             job.take_calls(0)
+    for name, text in job.hints.items():
+        _say(f"hint {name}: {text}")
     if has_started_etcd(programs):
         if status > 0 and (job.was_server_used or options.port):
             _say(_TWO_SERVERS)

@@ -64,6 +64,8 @@ class Job:
         """The cluster's warnings about its flags."""
         self.was_server_used = False
         """Whether a client may have used the server between the last two calls to :meth:`take_calls`."""
+        self.hints: dict[str, str] = {}
+        """The server's hints by name.  They arrive with :meth:`take_calls` and :meth:`find_unmet_faults`."""
         self.interruption = 0
         """The last SIGHUP, SIGINT or SIGTERM that a command received and may have handled, or 0."""
 
@@ -188,6 +190,7 @@ class Job:
         """
         if (message := self.supervisor.link.receive(RESPONSE_SECONDS)) is None or "error" in message:
             self._report_death(message or {})
+        self.hints |= message.get("hints", {})
         return message
 
     def _start(

@@ -408,6 +408,23 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
         }
     }
 
+    /** Errors or dropped responses. They last until they are used up, you end them or the test finishes. */
+    public final class Failure implements AutoCloseable {
+        private final long id;
+
+        Failure(long id) {
+            this.id = id;
+        }
+
+        @Failure@
+
+        /** Calls {@link #end}. */
+        @Override
+        public void close() {
+            end();
+        }
+    }
+
     /** A period during which the server is unavailable. It lasts until you end it or the test finishes. */
     public final class Outage implements AutoCloseable {
         private final long id;

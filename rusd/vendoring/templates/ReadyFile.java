@@ -20,8 +20,8 @@ import java.util.stream.Collectors;
 
 /** The description of a running server or process, and the client for its control API. */
 final class ReadyFile {
-    static final String NEEDED_RUSD = "rusd 0.13.0 or newer";
-    private static final int NEEDED_API_VERSION = 1;
+    static final String NEEDED_RUSD = "rusd 0.14.0 or newer";
+    private static final int NEEDED_API_VERSION = 2;
     private static final List<String> BINARY_ARGUMENTS = listOf(@binary@);
 
     private final Map<String, Object> fields;

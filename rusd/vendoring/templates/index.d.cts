@@ -101,6 +101,11 @@ export interface Delay {
   @Delay@
 }
 
+/** Errors or dropped responses. They last until they are used up, you end them or the test finishes. */
+export interface Failure {
+  @Failure@
+}
+
 /** A period during which the server is unavailable. It lasts until you end it or the test finishes. */
 export interface Outage {
   @Outage@
@@ -140,7 +145,11 @@ export interface Etcd extends Address {
    */
   use(t?: TestContext): Promise<this>;
 
-  /** Stop a server from `launchEtcd` or `launchCluster`, and return its log. A second call does nothing. */
+  /**
+   * Stop a server from `launchEtcd` or `launchCluster`, and return its log. A second call does nothing.
+   *
+   * If a fault has hit nothing, this stops the server and then rejects. During `use`, the test's end fails instead.
+   */
   close(): Promise<string | undefined>;
 }
 

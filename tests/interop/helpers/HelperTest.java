@@ -41,11 +41,13 @@ class HelperTest {
     @Test
     void faultsHoldsAndOutages() {
         var worker = etcd.addressFor("a \"worker\" \\ ü");
-        etcd.fail("write", "no leader", client(worker), prefix("jobs/"), always());
+        var failure = etcd.fail("write", "no leader", client(worker), prefix("jobs/"), always());
         assertTrue(put(etcd.url(), "jobs/1").join().contains("header"));
         assertTrue(put(worker.url(), "jobs/1").join().contains("no leader"));
         assertEquals(new Etcd.Call("KV/Put", worker.name(), Map.of("key", "am9icy8x")), etcd.waitForCall(client(worker), unserved()));
         assertEquals(1, etcd.callsMatching("write", skip(1)).size());
+        failure.close();
+        assertTrue(put(worker.url(), "jobs/1").join().contains("header"));
         try (var hold = etcd.hold("KV/Put")) {
             put(etcd.url(), "held");
             assertEquals("KV/Put", hold.await(timeout(Duration.ofMinutes(1))).method());

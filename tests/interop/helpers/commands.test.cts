@@ -12,11 +12,13 @@ const put = (url: string, key: string) => post(`${url}/v3/kv/put`, { key: base64
 test('faults, holds and outages', async (t) => {
   const etcd: Etcd = await startEtcd(t);
   const worker = await etcd.addressFor('worker');
-  await etcd.fail('write', 'no leader', { client: worker, prefix: 'jobs/', times: null });
+  const failure = await etcd.fail('write', 'no leader', { client: worker, prefix: 'jobs/', times: null });
   match(await put(etcd.url, 'jobs/1'), /header/);
   match(await put(worker.url, 'jobs/1'), /no leader/);
   equal((await etcd.waitForCall({ client: 'worker', unserved: true })).request.key, base64('jobs/1'));
   deepEqual((await etcd.callsMatching('write', { skip: 1 })).map((call) => call.client), ['worker']);
+  await failure.end();
+  match(await put(worker.url, 'jobs/1'), /header/);
 
   const hold = await etcd.hold('KV/Put');
   const held = put(etcd.url, 'held');
@@ -37,6 +39,17 @@ test('faults, holds and outages', async (t) => {
   await outage.end();
   await rejects(etcd.fail('KV/Putt', 'no leader'), /rusd: fail: etcd has no method 'KV\/Putt'/);
   await rejects((etcd as any).fail('write', 'no leader', 3), /too many arguments/);
+});
+
+test('close() stops the server, and then rejects if a fault has hit nothing', async () => {
+  for (const prefix of ['jobs/', 'job/']) {
+    const etcd = await launchEtcd();
+    await etcd.fail('write', 'no leader', { prefix });
+    await put(etcd.url, 'jobs/1');
+    await (prefix === 'jobs/' ? etcd.close() : rejects(etcd.close(), /no matching call arrived/));
+    await rejects(put(etcd.url, 'k'));
+    await etcd.close();
+  }
 });
 
 test('keys, leases and checkpoints', async (t) => {

@@ -13,6 +13,12 @@ test('is skipped by a command', run(async (...t) => {
   console.log('it has continued');
 }));
 
+test('is skipped although it closes its server', run(async (...t) => {
+  const etcd = await startEtcd(...t);
+  await etcd.fail('write', 'no leader');
+  await etcd.advance(60).finally(() => etcd.close());
+}));
+
 describe('with a hook', () => {
   beforeEach(run(async (...t) => void (await startEtcd(...t, '--frozen-time'))));
   test('is skipped', () => console.log('it has continued'));

@@ -49,8 +49,8 @@ test('rusd never stands in for a real etcd', async () => {
 
 test('a server that is too old is refused', async () => {
   const { connect, launchEtcd } = load();
-  fs.writeFileSync('older.json', '{"control_url": "http://127.0.0.1:1", "keeps_logs": true}\n');
-  throws(() => connect('older.json'), /older.json is too old for this helper: use rusd 0.13.0 or newer/);
+  fs.writeFileSync('older.json', '{"control_url": "http://127.0.0.1:1", "api_version": 1}\n');
+  throws(() => connect('older.json'), /older.json is too old for this helper: use rusd 0.14.0 or newer/);
   fs.writeFileSync('older', '#!/bin/sh\ncat older.json; exec cat', { mode: 0o755 });
   process.env.RUSD_BIN = './older';
   await rejects(launchEtcd(), /older is too old for this helper/);

@@ -131,6 +131,17 @@ def test_a_fault_that_hit_nothing_fails_the_run_until_it_is_cleared(run) -> None
     assert run(*client(code + 'control("/clear-faults")')) == (0, "", "")
 
 
+@pytest.mark.parametrize("status", [0, 3])
+def test_a_call_that_could_trigger_a_bug_of_etcd_prints_a_hint(run, status) -> None:
+    code = f"""
+call("kv/put", key="aw==", lease=call("lease/grant", TTL=60)["ID"])
+call("kv/range", key="aw==", keys_only=True)
+raise SystemExit({status})
+"""
+    found, _, errors = run(*client(code))
+    assert found == status and errors.count("hint etcd-bug") == 1 and "keys_only" in errors
+
+
 def test_the_command_finds_a_prepared_server_and_its_last_calls_are_shown(run) -> None:
     port = free_port()
     code = """
