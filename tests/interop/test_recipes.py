@@ -57,6 +57,12 @@ PYTHON_BUGS = {
         "self._revision = 0\n", "self._revision = response.compact_revision - 1\n", "eventually", STILL_FALSE
     ),
     "failed_write": Bug("put(key, job", 'put(f"jobs/{uuid.uuid4()}".encode(), job', "== 1", "assert 2 == 1"),
+    "failing_writes": Bug(
+        "step()\n        until.wait(PAUSE_SECONDS)",
+        "step()\n        until.wait()",
+        "unserved=True",
+        NO_CALL,
+    ),
     "expired_login": Bug(
         "if error.code() != grpc.StatusCode.UNAUTHENTICATED:", "if True:", '"second"', "invalid auth token"
     ),
@@ -87,6 +93,12 @@ GO_BUGS = {
         "cache.revision = 0", "cache.revision = response.CompactRevision - 1", "up to date", STILL_FALSE
     ),
     "FailedWrite": Bug("Put(ctx, key, job)", "Put(ctx, key+rand.Text(), job)", "one job", "false"),
+    "FailingWrites": Bug(
+        "if err == nil {\n\t\t\twaitForDelete",
+        "if err != nil { <-ctx.Done() } else { waitForDelete",
+        "Unserved",
+        "wait-for-call",
+    ),
     "ExpiredLogin": Bug(
         "config.Username, config.Password = user, password",
         "first, _ := clientv3.New(config); defer first.Close(); "

@@ -82,6 +82,13 @@ def test_failed_write(etcd, start):
     assert len(etcd.items("jobs/")) == 1
 
 
+def test_failing_writes(etcd, start):
+    with etcd.fail("write", "too many requests", prefix="services/", times=None):
+        start(Service, etcd)
+        etcd.wait_for_call("write", key="services/web", count=3, unserved=True)
+    etcd.wait_for_call("write", key="services/web")
+
+
 @pytest.mark.etcd(auth=True)
 def test_expired_login(etcd, start):
     queue = start(Queue, etcd)
@@ -96,7 +103,6 @@ def test_server_down(etcd, start):
     etcd.wait_for_call("write", key="services/web")
     with etcd.outage("down"):
         assert service.lost_lease.wait(5)
-        etcd.clear_calls()
     etcd.wait_for_call("write", key="services/web")
 
 

@@ -107,6 +107,15 @@ func TestFailedWrite(t *testing.T) {
 	check(t, "there is one job", len(etcd.Items("jobs/")) == 1)
 }
 
+func TestFailingWrites(t *testing.T) {
+	etcd := rusdtest.Start(t)
+	failure := etcd.Fail("write", "too many requests", rusdtest.Prefix("services/"), rusdtest.Always())
+	start(t, &Service{TTL: 60}, etcd.Endpoints)
+	etcd.WaitForCall("write", rusdtest.Key("services/web"), rusdtest.Count(3), rusdtest.Unserved())
+	failure.End()
+	etcd.WaitForCall("write", rusdtest.Key("services/web"))
+}
+
 func TestExpiredLogin(t *testing.T) {
 	etcd := rusdtest.Start(t, "--auth")
 	client := connect(t, etcd.Endpoints, etcd.User, etcd.Password)
@@ -127,7 +136,6 @@ func TestServerDown(t *testing.T) {
 	etcd.WaitForCall("write", rusdtest.Key("services/web"))
 	outage := etcd.Outage(rusdtest.Down)
 	eventually(t, "the service gives its lease up", service.LostLease.Load)
-	etcd.ClearCalls()
 	outage.End()
 	etcd.WaitForCall("write", rusdtest.Key("services/web"))
 }
