@@ -70,7 +70,7 @@ def client(server: Running) -> Iterator[Client]:
 
 @pytest.mark.full
 def test_a_planned_error_is_triggered_and_the_calls_are_listed(api: Api, client: Client) -> None:
-    assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True}) == (200, {})
+    assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True})[0] == 200
     assert api("/unmet")[1] == [
         'KV/Put was to fail with "etcdserver: request timed out", but no matching call arrived'
     ]

@@ -43,8 +43,26 @@ DIFFERENCES = [
     Difference(
         ("no-leader-calls",),
         'A call that would time out on etcd fails at once with "no leader".',
-        {"* by gRPC | * by JSON": ("UNAVAILABLE: no leader", "*request timed out*")},
+        {
+            "* by gRPC | * by JSON": ("UNAVAILABLE: no leader", "*request timed out* | DEADLINE_EXCEEDED: *"),
+            "Cluster/Member*": ("UNAVAILABLE: no leader", "no answer"),
+            "Election/Observe by *": ("UNAVAILABLE: no leader", "ends"),
+            "Maintenance/MoveLeader by *": ("UNAVAILABLE: no leader", "FAILED_PRECONDITION: not leader"),
+        },
         rule=Rule.SAVES_A_WAIT,
+    ),
+    Difference(
+        ("no-leader-calls",),
+        'As in "cut off", the server can\'t hash or copy its old state.  Its error for a new member leaves '
+        "the outcome open, whereas etcd may refuse the member at once.",
+        {
+            "Maintenance/Hash by * | Maintenance/Snapshot by *": ("UNAVAILABLE: no leader", "ok*"),
+            "Cluster/MemberAdd by *": (
+                "UNAVAILABLE: no leader",
+                "no answer | UNAVAILABLE: unhealthy cluster",
+            ),
+        },
+        rule=Rule.HARDER,
     ),
     Difference(
         ("no-leader-calls", "cut-off-calls"),
@@ -59,7 +77,7 @@ DIFFERENCES = [
         rule=Rule.HARDER,
     ),
     Difference(
-        ("cut-off-calls",),
+        ("no-leader-calls", "cut-off-calls"),
         "A watch from an old revision gets even the old events only after the outage.",
         {
             "Watch/Watch history by gRPC | Watch/Watch history by JSON": ("ok stale", "ok stale, ok old"),

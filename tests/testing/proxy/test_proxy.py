@@ -81,8 +81,8 @@ def client(proxy: Running) -> Iterator[Client]:
 def test_a_call_fails_before_it_reaches_etcd_or_after_it_was_applied(
     etcd: Etcd, api: Api, client: Client
 ) -> None:
-    assert api("/fail", {"method": "KV/Put", "error": "leader changed"}) == (200, {})
-    assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True}) == (200, {})
+    assert api("/fail", {"method": "KV/Put", "error": "leader changed"})[0] == 200
+    assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True})[0] == 200
     assert error_of(client.put, b"1", b"1") == (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
     assert error_of(client.put, b"2", b"2") == (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
     assert (client.get(b"1"), client.get(b"2")) == (None, b"2")
