@@ -81,7 +81,7 @@ func (rusd *process) takeServer(ahead *prestartedServer, flags []string) (file r
 			return file, nil
 		}
 		if err == nil {
-			_, err = rusd.stopServer(file)
+			_, _, err = rusd.stopServer(file)
 		}
 		if err != nil { // not wrapped, so that it isn't mistaken for a refusal of the test's own flags
 			return ready{}, fmt.Errorf("%v", err)

@@ -71,8 +71,9 @@ which takes milliseconds:
   /stop {{"server": 1}}              stop the server with this id, and remove its files
 
 /start also takes `members`, by default 1. `flags` takes this command's flags, and is appended to the flags \
-that the process was started with. With `"keep_log": true`, /stop returns the server's log as `log`, and the \
-log is not written to standard error. At most {MAX_SERVERS} servers can run at a time.
+that the process was started with. With `"keep_log": true`, /stop returns the server's log as `log` and its \
+remaining `hints`, and the log is not written to standard error. \
+At most {MAX_SERVERS} servers can run at a time.
 
 The command runs until a signal stops it. The exit status is 1 if the cluster can't start, and 2 for an \
 invalid flag."""

@@ -135,8 +135,8 @@ class Servers:
             self._stderr.write(f"rusd cluster: {text}")
         return cluster.describe() | {"warnings": warnings, "pid": os.getpid(), "id": number}
 
-    async def stop(self, server: int) -> dict[str, str] | None:
-        """Stop a server, and free its ports and files.  Return its ``log`` if it used ``keep_log``.
+    async def stop(self, server: int) -> dict[str, object] | None:
+        """Stop a server, and free its ports and files.  With ``keep_log``, return ``log`` and ``hints``.
 
         Raises :class:`ValueError` if the id is unknown or the server had failed.
         """
@@ -154,7 +154,7 @@ class Servers:
             raise ValueError(
                 f"the server was stopped, but had already failed: {stopping.failure}\n{log}".rstrip()
             )
-        return None if stopping.kept_log is None else {"log": log}
+        return None if stopping.kept_log is None else {"log": log, "hints": stopping.cluster.last_hints()}
 
     def remove_files(self) -> None:
         """Remove all servers' files before the process exits.  Safe to call from any thread."""

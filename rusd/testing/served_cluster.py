@@ -111,6 +111,10 @@ class ServedCluster(Cluster):
         for member in self._membership.all:
             member.faults.forget_calls()
 
+    def last_hints(self) -> dict[str, str]:
+        """Like :meth:`take_hints`, for a cluster that has stopped."""
+        return self._faults.hints.take()
+
     def remove_files(self) -> None:
         """Remove the certificates before the process exits."""
         self._credentials.close()

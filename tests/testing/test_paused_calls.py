@@ -103,7 +103,7 @@ def test_a_failover_is_awaited_instead_of_the_attempt_that_hangs(worker):
         awaited(cluster, count=3, unserved=True)
     cluster.resume(worker.index)
     first.result()
-    assert awaited(cluster) == "retry"
+    assert awaited(cluster) == "first"  # a repeated wait counts only what was served since the resume
     assert awaited(cluster, skip=1) == "first"
 
 
