@@ -12,7 +12,6 @@ from etcdpb import rpc_pb2
 from rusd.api.services import Context, errors
 from rusd.api.services.lease import LeaseService
 from rusd.base.steps import Steps, TimeBudget
-from rusd.base.tasks.timeouts import rest
 from rusd.control.backend import Item, LocalState, TooLargeError
 from rusd.member.peers.context import LARGE_REQUEST_BYTES
 from rusd.member.replica import LeaderChangedError, StoppedError
@@ -53,8 +52,6 @@ _ROOT = Identity(ROOT, 2**63 - 1)
 
 The auth revision is set so high that the server never rejects it as outdated.
 """
-
-_TRANSFER_POLL_SECONDS = 0.005
 
 _PROPOSED_TOGETHER = 128
 
@@ -180,10 +177,8 @@ class ServerBackend:
 
     async def _reach_leader(self) -> None:
         """Wait until a leader responds, because a write is lost if the leader is dead or hands over."""
-        replica = self._context.replica
-        while replica.core.node.transfer_target:
-            await rest(self._context.clock, _TRANSFER_POLL_SECONDS)
-        if not replica.is_leader:
+        await self._context.replica.wait_for_transfer()
+        if not self._context.replica.is_leader:
             await self._catch_up()
 
     async def _catch_up(self) -> None:

@@ -57,6 +57,7 @@ class Pipe:
         self.writer_closed = False
         self.reader_closed = False
         self.broken = False
+        self.short_writes = 0
         self.changed = trio.lowlevel.ParkingLot()
         self.is_delayed = latency is not None or bandwidth is not None
         self.on_readable: Callable[[], None] | None = None
@@ -74,10 +75,6 @@ class Pipe:
         if self._data:
             return not self.is_delayed or self._arrived() > 0
         return self.writer_closed
-
-    @property
-    def has_data(self) -> bool:
-        return bool(self._data)
 
     @property
     def next_arrival(self) -> float:
@@ -101,6 +98,7 @@ class Pipe:
     def write(self, data: bytes) -> int:
         room = self._capacity - len(self._data)
         taken = data[:room]
+        self.short_writes += len(data) > room
         if taken:
             self._data += taken
             if self.is_delayed:
@@ -341,9 +339,9 @@ class MemoryTransport:
         """
         self.part(())
 
-    def is_delivering(self) -> bool:
-        """Return whether any connection has bytes that have arrived, but have not been read."""
-        return any(pipe.has_data and pipe.readable for pipe in self._pipes)
+    def count_short_writes(self) -> int:
+        """Return how many writes did not fit into their buffers.  It grows while a backlog is delivered."""
+        return sum(pipe.short_writes for pipe in self._pipes if not pipe.held)
 
     def reset_connections(self, one: str, other: str) -> None:
         """Break all connections between the machines called ``one`` and ``other``, in both directions.

@@ -20,7 +20,8 @@ KNOWN = {
     "A stop ends streams at once.  etcd closes their connections after 7 s.": (
         "SIGTERM of the leader: * at the leader, open",
         "SIGTERM of the follower: * at the follower, open",
-        "SIGTERM of the *: Renewal at the *, repeated",
+        "SIGTERM of the leader: Renewal at the leader, repeated",
+        "SIGTERM of the follower: Renewal at the follower, repeated",
     ),
     "An election fails all waiting reads, and each waits at most 7 s.  In etcd, a read that arrives behind "
     "another one begins only when that one has failed.": (
@@ -32,7 +33,9 @@ KNOWN = {
         "partition of the leader: TimeToLive at the leader, *",
         "* pause of the leader: TimeToLive at the leader, *",
     ),
-    "etcd keeps the key of an abandoned Lock (LEFTOVER_KEY).": ("*: Lock at the *, gives up",),
+    "etcd keeps the key of an abandoned Lock (LEFTOVER_KEY).": (
+        "* pause of the leader: Lock at the follower, before the election, gives up",
+    ),
     "A paused member gets a write together with its cancellation.  In etcd, either may win.  rusd applies "
     "the write, which is the harder case for a program.": (
         "short pause of the leader: * at the leader, *, gives up",
@@ -59,6 +62,8 @@ def test_the_calls_in_flight_have_etcds_outcomes(fault, tmp_path):
     while etcd.runs < MAX_RUNS:
         etcd.add_runs(RUNS, fault, tmp_path / "etcd")
         rusd.add_runs(RUNS, fault, tmp_path / "rusd", [sys.executable, "-m", "rusd"])
+        locks = [cell for cell in rusd.cells if cell.startswith("Lock")]
+        assert not [cell for cell in locks if "gave up, applied" in rusd.usual(cell)], "their keys must go"
         if not (cells := unexplained(fault, etcd, rusd)):
             return
     pytest.fail("\n".join(f"{cell}:\n  etcd {etcd.cells[cell]}\n  rusd {rusd.cells[cell]}" for cell in cells))

@@ -88,7 +88,7 @@ def refusal_of(error: ProposalDropped) -> ReplicaError:
         case TooManyUncommitted():
             return TooManyRequestsError()
         case TransferInProgress():
-            return HandingOverError()
+            return HandingOverError("raft proposal dropped")
         case ChangeRefused():
             return ChangeRefusedError(str(error))
     return NoLeaderError()

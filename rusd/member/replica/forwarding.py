@@ -34,6 +34,9 @@ MAX_HELD_PROPOSALS = 50_000
 MAX_HELD_BYTES = 512 * 1024 * 1024
 """The maximum total size of proposals waiting for a leader.  It matches the limit on in-flight requests."""
 
+MAX_WAITING_FORWARDS: Final = 8192
+"""The maximum number of proposals at a former leader.  etcd keeps 4,096 of each peer."""
+
 _FORWARD_BYTES: Final = 200  # the memory of a Forward besides its data
 
 
@@ -131,8 +134,8 @@ class HeldProposals:
 class WaitingForwards:
     """Proposals that a leader or a former leader can't append or pass on yet, oldest first.
 
-    They can't be withdrawn, and have no time limit, as in etcd.  Their memory counts towards ``budget``, like
-    that of a client's connection.  Implements :class:`rusd.rpc.grpc.budget.Holder`.
+    Those of other members have no time limit, as in etcd.  Their memory counts towards ``budget``, like that
+    of a client's connection.  Implements :class:`rusd.rpc.grpc.budget.Holder`.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -144,9 +147,9 @@ class WaitingForwards:
         return len(self._forwards)
 
     def add(self, forward: Forward) -> bool:
-        """Add a proposal.  Return False if the budget has no room for it."""
+        """Add a proposal.  Return False if there is no room for it."""
         size = _FORWARD_BYTES + len(forward.data)
-        if self._budget.exceeds(self._budget.limit - size):
+        if len(self._forwards) >= MAX_WAITING_FORWARDS or self._budget.exceeds(self._budget.limit - size):
             return False
         self._forwards.append(forward)
         self._bytes += size

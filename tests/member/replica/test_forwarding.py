@@ -6,6 +6,7 @@ import pytest
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.member.replica import Forward, HandingOverError, LeaderlessError, RequestTimeoutError
+from rusd.member.replica.forwarding import MAX_WAITING_FORWARDS
 from rusd.raft import EntryType
 from rusd.store.state import RequestKind, proposal
 from tests.member.replica.test_cluster import CoreCluster
@@ -212,6 +213,14 @@ def test_waiting_proposals_share_the_limit_for_clients():
     assert (len(former.waiting), budget.total) == (0, 50_000)
 
 
+def test_a_former_leader_keeps_no_more_proposals_than_etcd(cluster):
+    _, forward = in_transit(cluster, 2, b"k")
+    cluster.cores[1].node.resign(1000)
+    for _ in range(MAX_WAITING_FORWARDS + 1):
+        deliver(cluster, forward)
+    assert len(cluster.cores[1].waiting) == 2 * 4096
+
+
 # -- a leader that was paused ----------------------------------------------------------------------
 
 
@@ -230,6 +239,25 @@ def test_a_woken_leader_loses_no_write_to_its_old_term(cluster, is_deposed, tick
     meet_successor(cluster)
     assert (theirs, own) == ([(b"theirs", None)], [(b"own", None)])
     assert applied(cluster) == [b"theirs", b"own", b"abandoned"]
+
+
+def test_a_woken_leader_keeps_its_own_clients_write_only_until_it_times_out(cluster):
+    _, forward = in_transit(cluster, 2, b"theirs")
+    pause_leader(cluster)
+    replace_unnoticed(cluster)
+    isolate(cluster, 1)
+    deliver(cluster, forward)
+    own = cluster.put(1, b"own")
+    cluster.tick(1, 80)
+    cluster.settle()
+    heal(cluster)
+    cluster.cores[3].node.resign(1000)
+    cluster.cores[2].node.resign(1000)
+    cluster.cores[1].node.resign(1000)
+    for _ in range(2):  # member 1's term may be higher
+        cluster.cores[3].node.campaign()
+        meet_successor(cluster)
+    assert ([type(error) for _, error in own], applied(cluster)) == ([RequestTimeoutError], [b"theirs"])
 
 
 def test_a_woken_leader_appends_its_own_decision_at_once(cluster):
