@@ -317,7 +317,7 @@ MUTANTS = (
     Mutant(AppliesBeforeItsDisk, properties.APPLIED),
     Mutant(ReadsUnconfirmed, properties.LINEARIZABILITY, quiet=False, seed=1),
     Mutant(ReadsTooSoon, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=4),
-    Mutant(CountsOldHeartbeats, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=15),
+    Mutant(CountsOldHeartbeats, properties.LINEARIZABILITY, profile=TURNING, quiet=False, seed=215),
     Mutant(TrustsAnyTwoVoters, properties.READ_INDEX, size=5, profile=READING, quiet=False, seed=34),
     Mutant(TrustsLearners, properties.READ_INDEX, profile=READING, quiet=False),
     Mutant(TrustsRemovedServers, properties.READ_INDEX, size=4, profile=READING, quiet=False, seed=15),
