@@ -23,18 +23,6 @@ RETRY_SECONDS = 0.05
 NOT_LEADER_HERE = Code.ABORTED
 """The status code that members use to signal :class:`NotLeaderHereError`.  Clients never see it."""
 
-_LEADER_TROUBLE = frozenset(
-    reason.text
-    for reason in (
-        errors.LEADER_CHANGED,
-        errors.NOT_PRIMARY,
-        errors.PROPOSAL_DROPPED,
-        errors.STOPPED,
-        errors.APPLY_TIMEOUT,
-    )
-)
-"""The errors that are about the member that was asked.  etcd's followers ask again after them."""
-
 Handler = Callable[[bytes], Awaitable[bytes]]
 """Handles a request from another member.  May raise :class:`StatusError` or a state machine error."""
 
@@ -125,8 +113,8 @@ class Leader:
                 if once:
                     raise errors.TIMEOUT_CONNECTION_LOST() from None
             except StatusError as error:
-                is_worth_repeating = not once and leader != self._own_id and error.message in _LEADER_TROUBLE
-                if error.code is not NOT_LEADER_HERE and not is_worth_repeating:
+                is_repeated = not once and leader != self._own_id and error.message in errors.OF_THE_MEMBER
+                if error.code is not NOT_LEADER_HERE and not is_repeated:
                     raise
             now = self._clock.monotonic()
             if now >= deadline:
