@@ -292,6 +292,7 @@ class SnapshotTransfers:
             self._log.warn(
                 "memory is running out while receiving a snapshot",
                 needs="room for both the old store and the leader's, so about twice the leader's memory",
+                used=readable_size(resident_memory()),
                 limit=readable_size(self._usable_memory()),
                 advice="if it fails, raise the limit, or remove this member and add it again without data",
             )

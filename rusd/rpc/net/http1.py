@@ -195,6 +195,7 @@ class HttpConnection:
 
     def _count_calls(self, calls: int) -> None:
         self._call_limit.open += calls - self._counted_calls
+        self._call_limit.open_alone += calls - self._counted_calls
         self._counted_calls = calls
 
     # -- one request ------------------------------------------------------------------

@@ -303,7 +303,7 @@ def _read_pages(
             page, key = read_page(store, key, end, at, size)
         count += len(page)
         records += _filtered(page, request) if is_filtered else page
-        if budget.spend(min(size, max_cost)):
+        if budget.spend(size if key is not None and end else min(size, max_cost)):  # the range may have grown
             yield
     if limit > 0:
         del records[limit:]

@@ -67,6 +67,19 @@ async def test_calls_are_served_up_to_the_limit_and_refused_above_it(kind: str) 
         await until(lambda: calls.open == abandoned_keys.in_flight == 0, every=0)
 
 
+async def test_other_clients_cannot_lock_out_all_long_calls() -> None:
+    async with running(threads=InlineThreads()) as etcd:
+        calls = etcd.server.components.context.budget.calls
+        calls.limit = LIMIT
+        calls.open += 2 * LIMIT
+        opened = [await begin(etcd, LONG_CALLS["watch"][0]) for _ in range(2)]
+        assert [REFUSAL in response for _, response, _ in opened] == [False, True]
+        for channel, _, _ in opened:
+            channel.close()
+        calls.open -= 2 * LIMIT
+        await until(lambda: calls.open == calls.open_alone == 0, every=0)
+
+
 async def test_only_short_requests_are_served_above_the_limit() -> None:
     async with running(threads=InlineThreads()) as etcd:
         etcd.server.components.context.budget.calls.limit = 0
