@@ -35,7 +35,7 @@ func (etcd *Etcd) CallsMatching(method string, options ...Option) (calls []Call)
 // lock's queue. So after a fault, this waits for the retry. With [Unserved], every call counts when it arrives.
 //
 // If you repeat a wait after a fault, it counts only the calls since that fault, and the watches that are still open.
-// A wait with a higher [Count] is no repetition.
+// A wait with a higher [Count] is not a repetition.
 //
 // When the time is up, the test fails. The message lists any matching calls that have failed or have no response yet.
 //

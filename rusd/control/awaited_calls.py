@@ -125,8 +125,8 @@ async def wait_for_call(
     within = f"within {timeout:g} s"
     if repetition:
         within += (
-            f" (this wait repeats an earlier one, so it needs a call after [{repetition.fault.text}], or an "
-            "open watch; remove it if the program need not call again)"
+            f" (this wait repeats an earlier one, so it counts open watches and only the calls after "
+            f"[{repetition.fault.text}]; remove it if the program need not call again)"
         )
     if others := {
         each for each in (*arrivals.failed, *arrivals.pending, *unread) if each > timeline.test_began

@@ -210,8 +210,8 @@ _SERVER = (
     Command(
         "outage",
         "Make the server unavailable until the outage is ended. The test fails if no client uses the "
-        'address at any time in the test. For "refused" and "down", it fails only if the outage is for one '
-        "client, and a program uses the server's own address instead.",
+        'address at any time in the test. A "refused" outage fails it only if it is for one client, and a '
+        'program uses the server\'s own address instead. A "down" outage never fails it.',
         [
             Argument(
                 "kind",

@@ -780,7 +780,7 @@ class Faulty:
         * :meth:`break_watches`, :meth:`break_renewals` and :meth:`expire_logins` need a watch, a stream and
           a token.
         * :meth:`outage` needs a connection or a call at its address, at any time in the test.  But the server
-          can't see a connection that it refuses.  So a "refused" or "down" outage fails the test only if its
+          can't see a connection that it refuses.  So a "refused" outage fails the test only if its
           ``client`` never uses its address, while a program uses the server's own.
         * A member must reach its crash point, unless it only sleeps there.
 

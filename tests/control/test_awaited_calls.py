@@ -327,7 +327,7 @@ def test_a_repeated_wait_counts_an_open_watch_and_the_calls_since_the_first_faul
         other.put(b"before", b"")
         target.expire_leases(key="k")
         target.wait_for_call("Watch/Watch", timeout=0)
-        with pytest.raises(TimeoutError, match=r"needs a call after \[expire the leases"):
+        with pytest.raises(TimeoutError, match=r"only the calls after \[expire the leases"):
             target.wait_for_call("write", timeout=0)
         other.put(b"k", b"new")
         target.compact()
@@ -341,6 +341,16 @@ def test_a_higher_count_or_another_filter_is_no_repetition(target, other, change
     other.put(b"b", b"")
     target.compact()
     target.wait_for_call("write", timeout=0, **change)
+
+
+def test_a_wait_for_fewer_calls_does_not_hide_a_repetition(target, other):
+    for key in b"a", b"b":
+        other.put(key, b"")
+    for count in 2, 1:
+        target.wait_for_call("write", count=count, timeout=0)
+    target.compact()
+    with pytest.raises(TimeoutError, match="this wait repeats an earlier one"):
+        target.wait_for_call("write", count=2, timeout=0)
 
 
 def test_a_repeated_wait_counts_a_call_that_was_held_until_then(target, other):
@@ -378,6 +388,13 @@ def test_an_empty_list_of_calls_is_inconclusive_while_its_client_is_refused(targ
         if locked_out:  # a test may poll for the client that takes over
             assert target.calls_matching("write") == target.calls_matching("write", client="other") == []
     assert target.calls_matching("write", client="app") == []
+
+
+def test_a_list_of_calls_is_inconclusive_if_the_clients_only_address_is_refused():
+    with Cluster(2, heartbeat_interval=20, election_timeout=200) as cluster:
+        cluster[0].address_for("app")
+        with cluster[0].outage(client="app"), pytest.raises(InconclusiveError):
+            cluster.calls_matching("read", client="app")
 
 
 def test_a_list_of_calls_is_inconclusive_only_if_all_members_are_down():
