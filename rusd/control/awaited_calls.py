@@ -136,9 +136,9 @@ async def wait_for_call(
         shown = [entry for entry in timeline if entry.kind == "call" and entry.id in others][-_SHOWN_CALLS:]
         raise InconclusiveError(
             f"{too_few} succeeded for {selection} {within}, and {counted(len(others), 'call')} "
-            "failed or had no response yet. The program may not have recovered. To check that it makes no "
-            "further call, call clear_calls() before this wait. Only if the test means to wait for such a "
-            "call, pass unserved=True. The latest ones:\n" + "\n".join(as_lines(shown))
+            "failed or had no response yet. The program may not have recovered. Only if the test means "
+            "to wait for such a call, pass unserved=True. To check that there is no retry, also raise the "
+            "count by one. The latest ones:\n" + "\n".join(as_lines(shown))
         )
     if selection.may_match_forgotten(log) and not hints.is_ignored(FORGOTTEN_CALLS):
         raise InconclusiveError(f"cannot tell whether there were enough calls of {selection}: {FORGOTTEN}")

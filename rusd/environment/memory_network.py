@@ -340,7 +340,10 @@ class MemoryTransport:
         self.part(())
 
     def count_short_writes(self) -> int:
-        """Return how many writes did not fit into their buffers.  It grows while a backlog is delivered."""
+        """Return how many writes did not fit into the buffers of the open connections that aren't cut.
+
+        The number keeps changing while a backlog is delivered.
+        """
         return sum(pipe.short_writes for pipe in self._pipes if not pipe.held)
 
     def reset_connections(self, one: str, other: str) -> None:

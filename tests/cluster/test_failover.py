@@ -148,6 +148,18 @@ async def test_a_members_alarm_survives_a_transfer(autojump_clock, alarm, origin
         assert follower.state.alarms.is_active(follower.id, alarm)
 
 
+async def test_a_wait_for_a_transfer_ends_if_the_leader_is_killed(autojump_clock):
+    async with three_members() as (cluster, leader, _, successor), trio.open_nursery() as nursery:
+        cluster.isolate(successor)
+        leader.replica.core.node.transfer_leadership(successor.id)
+        nursery.start_soon(leader.replica.wait_for_transfer)
+        await trio.sleep(0.2)
+        assert nursery.child_tasks
+        await cluster.stop(leader.name)
+        await trio.sleep(0.2)
+        assert not nursery.child_tasks
+
+
 # -- leases ----------------------------------------------------------------------------------------
 
 

@@ -346,11 +346,15 @@ def test_a_higher_count_or_another_filter_is_no_repetition(target, other, change
 def test_a_wait_for_fewer_calls_does_not_hide_a_repetition(target, other):
     for key in b"a", b"b":
         other.put(key, b"")
-    for count in 2, 1:
-        target.wait_for_call("write", count=count, timeout=0)
+    target.wait_for_call("write", count=2, timeout=0)
+    target.compact()
+    other.put(b"c", b"")
+    target.wait_for_call("write", timeout=0)
+    with pytest.raises(TimeoutError, match="only 1 of 2 calls"):
+        target.wait_for_call("write", count=2, timeout=0)
     target.compact()
     with pytest.raises(TimeoutError, match="this wait repeats an earlier one"):
-        target.wait_for_call("write", count=2, timeout=0)
+        target.wait_for_call("write", timeout=0)
 
 
 def test_a_repeated_wait_counts_a_call_that_was_held_until_then(target, other):

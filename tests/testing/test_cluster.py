@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import grpc
 import pytest
@@ -310,36 +309,24 @@ def test_a_forwarded_write_is_applied_when_the_fault_has_ended(fault, is_abandon
             assert cluster.get("k") == size * b"o"
 
 
-@contextmanager
-def handing_over():
-    """Yield a cluster and its leader, which tries for 2 s to hand over to a paused member."""
-    with Cluster(3, etcd_binary="", heartbeat_interval=20, election_timeout=2000) as cluster:
+@pytest.mark.parametrize("command", ["put", "advance"])
+def test_the_kits_own_commands_wait_for_a_transfer_of_leadership(command) -> None:
+    with Cluster(3, etcd_binary="", election_timeout=20_000) as cluster, ThreadPoolExecutor(1) as pool:
         leader = cluster.leader
-        cluster.pause(frozen := (leader + 1) % 3)
+        successor = (leader + 1) % 3
         with Client(cluster[leader].endpoint) as client:
-            request = rpc_pb2.MoveLeaderRequest(targetID=cluster[frozen].member_id)
+            client.put(b"leased", b"", client.grant(60))
+            cluster.pause(successor)
+            request = rpc_pb2.MoveLeaderRequest(targetID=cluster[successor].member_id)
             transfer = client.begin("Maintenance/MoveLeader", request, rpc_pb2.MoveLeaderResponse)
             node = cluster[leader].components.replication.replica.core.node
             eventually(lambda: node.transfer_target, "the transfer")
-            yield cluster, leader
-            transfer.cancel()
-
-
-def test_the_kits_own_write_waits_for_a_transfer_of_leadership() -> None:
-    with handing_over() as (cluster, _):
-        cluster.put("k", "v")
-        assert cluster.get("k") == b"v"
-
-
-def test_advance_waits_for_a_transfer_of_leadership() -> None:
-    with handing_over() as (cluster, leader), Client(cluster[leader].endpoint) as client:
-        cluster.advance(1)
-        client.put(b"k", b"v", client.grant(60))  # would be refused during the transfer
-
-
-def test_the_kits_own_write_ends_if_the_leader_dies_during_a_transfer() -> None:
-    with handing_over() as (cluster, leader), ThreadPoolExecutor(1) as pool:
-        put = pool.submit(cluster[leader].put, "k", "v")
-        eventually(lambda: put.running() or put.done(), "the put")
-        cluster.kill(leader)
-        assert isinstance(put.exception(timeout=60), ValueError | RuntimeError | None)
+            done = (
+                pool.submit(cluster.put, "k", "v") if command == "put" else pool.submit(cluster.advance, 99)
+            )
+            with pytest.raises(TimeoutError):
+                done.result(timeout=0.2)
+            cluster.resume(successor)
+            done.result(timeout=60)
+            transfer.result()
+        assert cluster.get("k") == b"v" if command == "put" else cluster.get("leased") is None

@@ -104,9 +104,9 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_server_proposals_failed_total": Metric(
             COUNTER,
-            "Proposals from this member that timed out before their entries were applied here. They may "
-            "still be applied later. A request that is rejected, for example because its lease is missing, "
-            "does not count.",
+            "Proposals from this member that Raft refused, or that timed out before their entries were "
+            "applied here. The latter may still be applied. A request that fails when it is applied, for "
+            "example because its lease is missing, does not count.",
         ),
         "etcd_server_apply_duration_seconds": Metric(
             HISTOGRAM, "How long it took to apply requests.", "op success version"

@@ -136,7 +136,7 @@ INVALID_AUTH_CHANGE = _Reason(Code.INVALID_ARGUMENT, "etcdserver: invalid auth m
 OLD_AUTH_REVISION = _Reason(Code.INVALID_ARGUMENT, "etcdserver: revision of auth store is old")
 LEARNER = _Reason(Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 
-OF_THE_MEMBER: frozenset[str] = frozenset(
+RETRIED_BY_FOLLOWERS: frozenset[str] = frozenset(
     reason.text for reason in (LEADER_CHANGED, NOT_PRIMARY, PROPOSAL_DROPPED, STOPPED, APPLY_TIMEOUT)
 )
 """The errors that are about the leader, and not about the request.  etcd's followers ask again after them."""

@@ -113,8 +113,8 @@ class Leader:
                 if once:
                     raise errors.TIMEOUT_CONNECTION_LOST() from None
             except StatusError as error:
-                is_repeated = not once and leader != self._own_id and error.message in errors.OF_THE_MEMBER
-                if error.code is not NOT_LEADER_HERE and not is_repeated:
+                is_retried = leader != self._own_id and error.message in errors.RETRIED_BY_FOLLOWERS
+                if error.code is not NOT_LEADER_HERE and (once or not is_retried):
                     raise
             now = self._clock.monotonic()
             if now >= deadline:

@@ -213,7 +213,7 @@ def test_waiting_proposals_share_the_limit_for_clients():
     assert (len(former.waiting), budget.total) == (0, 50_000)
 
 
-def test_a_former_leader_keeps_no_more_proposals_than_etcd(cluster):
+def test_a_former_leader_keeps_as_many_proposals_as_etcd_does_for_two_peers(cluster):
     _, forward = in_transit(cluster, 2, b"k")
     cluster.cores[1].node.resign(1000)
     for _ in range(MAX_WAITING_FORWARDS + 1):
