@@ -239,7 +239,7 @@ def test_an_unrenewed_lease_expires_before_a_wait_counts_as_a_hang(is_own):
     def test(etcd):
         def work(address):
             lock(address if is_own else etcd, "lock", grant(address if is_own else etcd))
-            lock(address, "lock", grant(address))
+            lock(address, "lock", grant(address, ttl=10))  # or both leases would expire in the same check
 
         etcd.explore(work, depth=0)
 

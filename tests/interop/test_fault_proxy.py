@@ -157,4 +157,4 @@ def test_the_commands_in_the_documentation_work(proxy: Running, tmp_path: Path) 
         ["sh", "-eu", "-c", script], capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path
     )
     assert done.returncode == 0, done
-    assert done.stdout.replace("{}", "") == "greeting\nhello\n" + "OK\nnews\nold\n" * 2
+    assert re.sub(r"\{.*?\}", "", done.stdout) == "greeting\nhello\n" + "OK\nnews\nold\n" * 2

@@ -163,7 +163,7 @@ def test_the_recipes_in_python_pass_on_a_real_etcd(tmp_path: Path) -> None:
     folder = shutil.copytree(PYTHON_RECIPES, tmp_path / "recipes")
     result = run_pytest(folder, "-rs", "-W", "error", RUSD_ETCD_BINARY=str(etcd_binary()))
     assert f"etcd binary: {etcd_binary()}" in result.output
-    assert "= 10 passed, 3 skipped in " in result.output, result.output
+    assert "= 11 passed, 3 skipped in " in result.output, result.output
 
 
 def test_each_bug_in_python_fails_its_recipe(tmp_path: Path) -> None:

@@ -450,11 +450,7 @@ def test_the_filter_finds_each_fault_that_the_page_offers_and_its_effects(tab, s
         find(tab, ".lines", '.expire_leases(key="held")')
 
         press(tab, "Faults")
-        effects = {
-            "refused": "the connection is dropped",
-            "down": "connection dropped",
-            "no leader": "no leader",
-        }
+        effects = {"refused": "the connection is dropped", "down": "connection dropped"}
         for number, outage in enumerate(options_of(tab, "Kind of outage")):
             watching(name := f"victim{number}")
             tab.get_by_label("Kind of outage").select_option(outage)

@@ -45,6 +45,7 @@ _TRANSIENT = (
     "request timed out",
     "leader changed",
     "not a primary lessor",
+    "raft proposal dropped",
     "too many requests",
     "server stopped",
     "context deadline exceeded",
