@@ -241,6 +241,17 @@ def test_a_woken_leader_loses_no_write_to_its_old_term(cluster, is_deposed, tick
     assert applied(cluster) == [b"theirs", b"own", b"abandoned"]
 
 
+def test_a_pause_before_the_first_tick_is_noticed(cluster):
+    cluster.put(1, b"first")
+    cluster.settle()
+    _, forward = in_transit(cluster, 2, b"theirs")
+    cluster.now += 3
+    replace_unnoticed(cluster)
+    deliver(cluster, forward)
+    meet_successor(cluster)
+    assert applied(cluster) == [b"first", b"theirs"]
+
+
 def test_a_woken_leader_keeps_its_own_clients_write_only_until_it_times_out(cluster):
     _, forward = in_transit(cluster, 2, b"theirs")
     pause_leader(cluster)
