@@ -71,12 +71,12 @@ def test_clusters_are_safe_and_recover_without_pre_vote(profile: str, seeds: ran
 @pytest.mark.long
 def test_the_schedules_reach_the_situations_in_which_bugs_occur() -> None:
     """A clean run means little if nothing happened in it."""
-    rough = run(range(300, 312), "rough", 3)
+    rough = run(range(300, 330), "rough", 3)
     changing = run(range(300, 306), "changing", 3)
     shrinking = run(range(300, 306), "shrinking", 3)
-    assert rough["elections"] > 3 * 12
-    assert rough["crashes"] > 2 * 12
-    assert rough["requests answered"] > 20 * 12
+    assert rough["elections"] > 3 * 30
+    assert rough["crashes"] > 2 * 30
+    assert rough["requests answered"] > 20 * 30
     for name in (
         "truncations",
         "snapshots installed",
