@@ -30,6 +30,8 @@ BEGIN_TIMES = 1.5
 """How long a service may take to begin an activity, as a multiple of its time in the control run."""
 RESUME_PAUSES = 2
 """How many of its usual pauses an activity may take to resume.  A poller may lose one more poll."""
+STEP_DOWN_SECONDS = 2.0
+"""How long after its TTL a cut-off service may still work.  etcd's Go client notices up to 1 s late."""
 SLACK_SECONDS = 1
 """The time added to a limit that is based on a program's pauses or TTLs.
 

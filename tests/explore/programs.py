@@ -20,9 +20,9 @@ def encode(text):
     return b64encode(str(text).encode()).decode()
 
 
-def post(address, path, token="", /, **request):
+def post(address, path, token="", timeout=None, /, **request):
     """Make one call, and return its response."""
-    connection = connect(address.host, address.port)
+    connection = connect(address.host, address.port, timeout)
     try:
         connection.request(
             "POST", f"/v3/{path}", json.dumps(request), {"Authorization": token} if token else {}

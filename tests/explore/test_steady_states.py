@@ -424,9 +424,9 @@ def test_a_lease_ages_only_while_its_owner_is_not_held_back():
     builder = HistoryBuilder("a")
     timers = LeaseTimers()
     for lease in (7, 8, 9):
-        timers.note_call(builder.grant("a", lease, ttl=2).entry)
+        timers.note_call(builder.grant("a", lease, ttl=2).entry, 0)
     for tick in range(1, 7):
-        timers.note_call(builder.renew("a", 9, ttl=2).entry)
+        timers.note_call(builder.renew("a", 9, ttl=2).entry, 0)
         timers.tick(tick / 2, [7, 9])
     assert timers.due([7, 8, 9]) == [7]
     timers.refill()

@@ -22,6 +22,7 @@ from rusd.explore.rules.harm import (
     Data,
     differing_keys,
     harm_to_keys,
+    has_usual_changes,
     judge_data,
     keys_affected_by_race,
     view,
@@ -80,6 +81,8 @@ class DataHarm:
         The finding has ``details`` only if the mistake corrupted the data.
         """
         plan, outcome = case
+        if self._is_next_write(outcome, mistake):
+            return None
         known = self._result.find(Failure(mistake.rule, "", location=mistake.location, is_warning=True), plan)
         if known is not None and known.details:
             return known
@@ -98,6 +101,16 @@ class DataHarm:
         if outcome.has_check:  # the check passed, and it is the authority on correct data
             failure = attrs.evolve(failure, is_warning=True)
         return (yield from self._reporter.report(Case(plan, again), failure, origin))
+
+    def _is_next_write(self, outcome: Outcome, mistake: Mistake) -> bool:
+        """Return whether a write that looks like a retry is just an actor's next piece of work.
+
+        Example: a worker finds that its first transfer was applied despite the error, and makes the second.
+        """
+        is_retry = RULES[mistake.rule].evidence is Evidence.USUAL_DATA
+        if not is_retry or self.base is None or mistake.actor in outcome.services:
+            return False
+        return has_usual_changes(mistake, outcome.changes, self.base.changes)
 
     def _harm_to_own_keys(self, case: Case, mistake: Mistake) -> Work[tuple[Failure, Outcome | None]]:
         """Check whether a mistake corrupted the keys that it touched.

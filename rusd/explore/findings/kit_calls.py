@@ -178,6 +178,10 @@ class _Test:
                 statements = _changes(after)
             case outage_faults.Outage() | outage_faults.ProlongedOutage():
                 statements = _outage(fault, after, client)
+            case outage_faults.Isolate():
+                end = next((it.at for it in after if isinstance(it, Incident) and it.ends_cut), fault.at)
+                outage = _do("outage", kind=outages.SILENT, client=client)
+                statements = [outage, max(1, round(end - fault.at)), _do("end_outage")]
             case _:
                 raise _InexpressibleError
         return list(statements)

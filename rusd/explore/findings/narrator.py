@@ -56,7 +56,7 @@ def resumed_calls(history: History) -> list[Line]:
     later = history.records[history.records.index(last) :]
     # A fault may take effect later than it begins, for example at the next renewal.
     hits = (each.at for each in later if isinstance(each, Call) and each.fault and not each.is_answered)
-    ends = (each.at for each in later if isinstance(each, Incident) and not each.actor)
+    ends = (each.at for each in later if isinstance(each, Incident) and (each.ends_cut or not each.actor))
     ended = max([next(hits, last.at), *ends])
     firsts: dict[Hashable, Call] = {}
     for call in (each for each in later if isinstance(each, Call) and each.actor in history.services):
@@ -136,7 +136,10 @@ def _lines(record: Record, history: History, style: Style) -> Iterator[Line]:
             yield _exchange(record, style)
         case Incident():
             before = f" before {describe_request(record.before, style=style)}" if record.before else ""
-            yield Line(name, record.text + before + _deletions(record), fault=record.fault)
+            has_cut = any(each.kind.needs_takeover for each in history.faults)
+            yield Line(
+                name, record.text + before + _deletions(record), fault=record.fault, is_landmark=has_cut
+            )
         case Printed():
             yield from (Line(name, cut(text, _OUTPUT_CHARACTERS), is_output=True) for text in record.lines)
         case Wait():

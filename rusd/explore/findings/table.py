@@ -164,7 +164,7 @@ class Tally:
             return Sign.UNDECIDED, "tried only in runs that failed"
         if self.is_unnoticed:
             return Sign.UNTRIED, "not tested, because it did not use the lease again"
-        if self.has_missed and not self.transient:
+        if self.has_missed and not self.transient and not left:
             return Sign.UNTRIED, f"not tried, because {missed}"
         if self.undecided:
             return Sign.UNDECIDED, self.transient[0] if self.transient else "no run gave a verdict"

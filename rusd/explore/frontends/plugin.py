@@ -89,7 +89,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
             lines = [
                 f"  no verdict for --etcd-replay={token}: {reason}" for token, reason in coverage.undecided
             ]
-            lines += [f"  {text}" for text in item.stash[_runs].remarks]
+            lines += [f"  {text}" for text in (*item.stash[_runs].remarks, coverage.hint) if text]
             item.user_properties.append((PROPERTY, "\n".join([str(coverage), *lines])))
             outcome.force_result([])
 

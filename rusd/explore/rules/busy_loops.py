@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterator, Mapping, Sequence
+from itertools import pairwise
 
 from rusd.base.words import first_few
 from rusd.control.calls import KeyRange
@@ -17,7 +18,7 @@ from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.rules.steady_states import SteadyState
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.schedules.names import Label
-from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
+from rusd.explore.waits import BUSY_INTERVAL_SECONDS, BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 _FEW_ROUNDS = 3
 """The number of identical calls that may indicate the start of a loop."""
@@ -60,10 +61,20 @@ def busy_loops(
             yield UnconfirmedFailure(
                 _failure(loop, rounds), loop[0].at, is_fast=rounds >= _MANY_ROUNDS, last=last.at
             )
-    elif calls_again and len(calls) < FAST_REPEATS * _LONGEST_ROUND:  # it may be the beginning of a loop
-        yield Pending(math.inf)
+    elif calls_again and len(calls) < FAST_REPEATS * _LONGEST_ROUND and not _is_polling(calls):
+        yield Pending(math.inf)  # it may be the beginning of a loop
     elif _was_interrupted(calls):
         yield Pending(last.at + BUSY_SECONDS)
+
+
+def _is_polling(calls: Sequence[Call]) -> bool:
+    """Return whether the calls come in bursts between pauses, and the next call fits into such a burst.
+
+    Example: a service renews its lease, tries to create a key right afterwards, and then sleeps.
+    """
+    starts = [index for index, call in enumerate(calls) if BUSY_INTERVAL_SECONDS <= call.pause < math.inf]
+    bursts = [later - earlier for earlier, later in pairwise(starts)][-_FEW_ROUNDS:]
+    return len(bursts) == _FEW_ROUNDS and len(calls) - starts[-1] < max(bursts)
 
 
 def _was_interrupted(calls: Sequence[Call]) -> bool:

@@ -6,7 +6,7 @@ in which the actors run one after another, is the oracle from Line-Up (Burckhard
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import NamedTuple
@@ -169,6 +169,20 @@ def data_of(changed: Mapping[bytes, bytes | None]) -> Data:
     for key, value in changed.items():
         values[_name(key)].append("deleted" if value is None else _short(value))
     return {name: tuple(sorted(each)) for name, each in values.items()}
+
+
+def count_changes(history: History) -> Counter[str]:
+    """Return how often the actors changed each key.  Services are left out, because they may use timers."""
+    calls = (call for call in history.of(Call) if call.actor not in history.services)
+    return Counter(_name(change.key) for call in calls for change in call.changes)
+
+
+def has_usual_changes(mistake: Mistake, changes: Counter[str], usual: Counter[str]) -> bool:
+    """Return whether the keys of ``mistake`` changed no more often than they do without a fault.
+
+    All actors count together, because workers that share a queue divide their jobs differently in each run.
+    """
+    return all(changes[name] <= usual[name] for name in map(_name, mistake.keys))
 
 
 def view(mistake: Mistake, data: Data) -> tuple[tuple[str, ...], ...]:

@@ -40,7 +40,7 @@ from etcdpb import rpc_pb2
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import RANGE_STREAM, WATCH
 from rusd.explore.fault_kinds import CallEffect, Leases, traits_of
-from rusd.explore.history import Call, Change, End, Event, History, Incident, Record, Rewind, Start
+from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Record, Rewind, Start
 from rusd.explore.rules.failure import Advice, Claim, Failure, UnconfirmedFailure
 from rusd.explore.rules.races import single_write_check, value_check
 from rusd.explore.rules.steady_states import SteadyState, name_of
@@ -160,6 +160,8 @@ class MistakeReader:
                 self._read_call(index, record, actor)
             case Event():
                 self._mistakes += actor.watches.read_event(index, record)
+            case Holding():
+                actor.watches.open = record.awaits
             case Incident():
                 self._note_changes(record.changes)
                 actor.writes.read_incident(record)
@@ -366,10 +368,12 @@ class _WatchChecker:
     """For each watched range, the revision at which its latest watch started."""
 
     # For events-twice:
-    _last_event: dict[KeyRange, int] = attrs.Factory(dict)
-    """For each watched range, the revision of its latest event."""
+    open: Sequence[KeyRange] = ()
+    """The range of each watch that is open."""
+    _positions: dict[KeyRange, dict[int, int]] = attrs.Factory(dict)
+    """For each range, the latest event's revision for each watch that was not resumed, by ``id(call)``."""
     _resumed_after: dict[int, int] = attrs.Factory(dict)
-    """For each watch without an event so far, by ``id(call)``: the range's last event before it began."""
+    """For each watch without an event so far, by ``id(call)``: the position of the watch that it resumes."""
 
     # Only for the advice:
     _compacted: set[KeyRange] = attrs.Factory(set)
@@ -378,14 +382,14 @@ class _WatchChecker:
     """The revision of the actor's latest read."""
 
     def note_read(self, keys: KeyRange, revision: int) -> None:
-        self._last_event.pop(keys, None)  # it starts over, so it expects old events
+        self._positions.pop(keys, None)  # it starts over, so it expects old events
         self._last_read = revision
         self._compacted = {each for each in self._compacted if not each.overlaps(keys)}
 
     def rewind(self, revision: int) -> None:
         self._knowledge.judged.rewind(revision)
         self._last_start.clear()
-        self._last_event.clear()
+        self._positions.clear()
 
     def read_event(self, index: int, record: Event) -> Iterator[Mistake]:
         """Record a watch response, and yield a mistake if the previous watch already delivered its event."""
@@ -399,7 +403,7 @@ class _WatchChecker:
         for event in events:
             self._knowledge.seen.add(KeyRange(event.kv.key), event.kv.mod_revision)
         for watched in call.access.reads:
-            self._last_event[watched] = events[-1].kv.mod_revision
+            self._positions.setdefault(watched, {})[id(call)] = events[-1].kv.mod_revision
         if (first := events[0].kv).mod_revision <= self._resumed_after.pop(id(call), 0):
             text = f"{record.actor} already received the event for revision {first.mod_revision}"
             yield Mistake("events-twice", record.actor, text, (first.key,), index, record.at)
@@ -415,7 +419,9 @@ class _WatchChecker:
             candidates = self._log.latest_in(watched)
         for change in candidates:
             gap.add_if_missed(change)
-        self._resumed_after[id(watch.call)] = self._last_event.get(watched, 0)
+        positions = self._positions.setdefault(watched, {})
+        position = _take_position(positions, start) if len(positions) > self.open.count(watched) else 0
+        self._resumed_after[id(watch.call)] = positions[id(watch.call)] = position
         # The next watch is judged from here on.  A start in the future doesn't cover the changes until then.
         self._last_start[watched] = min(start, next_revision)
         self._knowledge.judged.add(watched, self._last_start[watched] - 1)
@@ -434,6 +440,17 @@ class _WatchChecker:
             return Advice.RESTORED
         follows_last_read = 0 < start <= self._last_read + 1
         return Advice.PAGES if follows_last_read and watched not in self._last_start else None
+
+
+def _take_position(positions: dict[int, int], start: int) -> int:
+    """Remove and return the position of the watch that a new one resumes from revision ``start``.
+
+    A program may have several watches of one range, and nothing shows which of them it resumes.  So this
+    picks the closest one for which ``start`` is right, or else the one that is furthest behind.
+    """
+    ordered = sorted(positions, key=positions.__getitem__)
+    before = [each for each in ordered if positions[each] < start]
+    return positions.pop(before[-1] if before else ordered[0])
 
 
 # -- mistakes with writes

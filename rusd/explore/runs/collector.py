@@ -10,6 +10,7 @@ from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.programs.functions import Ending
 from rusd.explore.runs.client import Client, Offer
 from rusd.explore.runs.lifecycle import Lifecycle
+from rusd.explore.runs.outage_faults import end_cut_if_due
 from rusd.explore.runs.quiet import Quiet
 from rusd.explore.runs.run_limit import RunLimit, has_written
 from rusd.explore.runs.script import Observations, Script
@@ -39,6 +40,9 @@ class EventCollector:
 
     def take(self, client: Client, step: CurrentStep | None, *, is_settling: bool) -> bool:
         """Process what a client did during ``step``.  Return whether the server is still busy with it."""
+        if client.lasting.cut is not None:
+            self.limit.note_progress()  # the cut has its own limit, which grows with the TTL
+            end_cut_if_due(client, self._steps)
         self._take_completed_calls(client, step)
         self._take_withdrawn_calls(client)
         self._sample_for_held_calls(client)

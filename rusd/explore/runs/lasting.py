@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import attrs
 import trio
 
 from rusd.api.services import errors
-from rusd.control.calls import SeenCall
+from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
 from rusd.control.leaderless import as_told, is_local, requires_leader, timeout_of
@@ -27,6 +28,18 @@ class Refusal(NamedTuple):
     error: StatusError
     obstacle: Obstacle
     fault: str = ""
+
+
+@attrs.define
+class Cut:
+    """The silent outage of one service.  All times are Trio times."""
+
+    outage: Outage
+    overlap: float
+    """For how many seconds the cut continues after a takeover."""
+    ends_at: float
+    """The earliest end of the cut."""
+    takeover_deadline: float
 
 
 def needs_log(call: SeenCall) -> bool:
@@ -49,6 +62,8 @@ class LastingFaults:
         """The index of the address where every call that needs the member's log times out."""
         self.loses_renewal = False
         """Whether the actor's next renewal will fail."""
+        self.cut: Cut | None = None
+        """Set while the actor can't reach etcd, although the others can."""
         self._faults = faults
         self._timeout_seconds = 0.0
         self._times_out_at: float | None = None
@@ -67,6 +82,16 @@ class LastingFaults:
         """Track an outage at one address.  The first request there times out after ``timeout_seconds``."""
         self.bad_member, self._timeout_seconds, self._times_out_at = outage, timeout_seconds, None
 
+    @property
+    def leaderless_watches(self) -> tuple[KeyRange, ...]:
+        """The ranges that the actor watches at the member without a leader, and at no other."""
+        if (outage := self.bad_member) is None:
+            return ()
+        own = [entry for _, entry in self._faults.watches_with_calls() if entry.client == outage.client]
+        watches = [(entry.call.access.reads[0], entry.endpoint) for entry in own if entry.call]
+        healthy = {keys for keys, endpoint in watches if endpoint != outage.endpoint}
+        return tuple(keys for keys, _ in watches if keys not in healthy)
+
     def keeps_waiting(self, held: HeldCall) -> bool:
         """Return whether a request should stay held, because it has yet to time out.
 
@@ -74,6 +99,8 @@ class LastingFaults:
         may switch members after a shorter timeout of its own.  Concurrent requests time out together with the
         first, and later ones fail immediately to save time.
         """
+        if self.cut is not None:
+            return not held.entry.gave_up
         if held in self._unanswered:
             return not held.entry.gave_up and trio.current_time() < self._unanswered[held][0]
         if self.bad_member is None or not self.bad_member.refusal(held.entry) or held.entry.gave_up:
@@ -90,6 +117,8 @@ class LastingFaults:
             _, fault = self._unanswered.pop(held)
             error = deadline_exceeded() if held.entry.gave_up else as_told(held.call, errors.TIMEOUT())
             return Refusal(error, Obstacle.NO_RESPONSE, fault)
+        if self.cut is not None:
+            return Refusal(deadline_exceeded(), Obstacle.OUTAGE)
         if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
             return Refusal(refusal[0], Obstacle.LEADERLESS_MEMBER)
         if held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):
@@ -98,6 +127,13 @@ class LastingFaults:
             self.loses_renewal = False
             return Refusal(errors.NO_LEADER(), Obstacle.BROKEN_RENEWAL, "break-renewals")
         return None
+
+    def end_cut(self) -> None:
+        """Let the actor reach etcd again."""
+        if self.cut is not None:  # the renewals that have piled up would look like an endless retry
+            self._faults.break_streams(RENEWAL, errors.STOPPED(), client=self.cut.outage.client)
+            self._faults.lift_outage(self.cut.outage)
+        self.cut = None
 
     def end_bad_member(self) -> None:
         """Make the failing member healthy again."""

@@ -61,7 +61,8 @@ class WaitConditions:
     def apply_rules(self) -> None:
         """Apply the rules that don't need the services to be idle."""
         self._arrivals.note_connections()
-        self._rules_need_time = self._judge.review(trio.current_time(), is_idle=False)
+        if not any(each.lasting.cut for each in self._steps.clients):  # a cut-off service may keep exiting
+            self._rules_need_time = self._judge.review(trio.current_time(), is_idle=False)
         if self._awaits_timeout:
             self._quiet.note_progress()
         if not self._steps.history.faults and (rejected := self._arrivals.find_rejected()):

@@ -93,6 +93,8 @@ class Coverage:
     """The findings that are only warnings."""
     failed_tests: tuple[str, ...] = ()
     """The names of the tests that failed after a fault, if an actor is a test suite."""
+    hint: str = ""
+    """A line about a kind of bug that the programs may have, but that these faults can't find, or ""."""
 
     @property
     def is_exact(self) -> bool:

@@ -78,7 +78,7 @@ from rusd.explore.rules.recovery.renewals import (
     unnoticed_losses,
 )
 from rusd.explore.rules.recovery.state import RULE, RecoveryState, disturbed_at
-from rusd.explore.rules.recovery.watches import missing_watches
+from rusd.explore.rules.recovery.watches import leaderless_watches, missing_watches
 from rusd.explore.rules.steady_states import SteadyState
 
 _SUSPICIOUS_EXITS = 3
@@ -90,6 +90,7 @@ A correct service may exit once because of the fault, and once more because its 
 
 _CHECKS: tuple[Callable[[RecoveryState], Iterator[Concern]], ...] = (
     missing_watches,
+    leaderless_watches,
     missing_keys,
     unnoticed_losses,
     possible_renewals,

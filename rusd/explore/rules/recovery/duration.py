@@ -42,7 +42,7 @@ def _is_part_of_fault(record: Record) -> bool:
 def _gains(history: History) -> Iterator[float]:
     """Yield the times when a service opened a watch or attached a key to a lease."""
     held: dict[str, set[Hashable]] = {}
-    for holding in history.of(Holding):
+    for holding in (each for each in history.of(Holding) if each.actor in history.services):
         now: set[Hashable] = {*holding.awaits, *holding.keys.items()}
         if now - held.get(holding.actor, set()):
             yield holding.at

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from rusd.control.calls import KeyRange
 from rusd.explore.history import Holding
-from rusd.explore.rules.failure import UnconfirmedFailure
+from rusd.explore.rules.failure import Advice, UnconfirmedFailure
 from rusd.explore.rules.recovery.repairs import advice_for
 from rusd.explore.rules.recovery.state import RecoveryState, changes_since
 from rusd.explore.rules.steady_states import covers, listed
@@ -38,6 +38,19 @@ def missing_watches(service: RecoveryState) -> Iterator[UnconfirmedFailure]:
     advice = advice_for(service, missing[0])
     failure = service.failure(brief, f"watches {what}", missing, advice, is_warning=not is_lost)
     yield UnconfirmedFailure(failure, service.due(missing, service.noticed_at))
+
+
+def leaderless_watches(service: RecoveryState) -> Iterator[UnconfirmedFailure]:
+    """Yield a warning if the service keeps a watch at a member without a leader, where it would go stale.
+
+    The explorer still delivers the events, so the harm doesn't show.
+    """
+    leaderless = _patterns(keys for keys in service.holding.leaderless if not service.polls(keys))
+    if stuck := [each for each in service.steady_state.of("watch") if pattern(each.keys.key) in leaderless]:
+        brief = f"keeps watching {service.names_in_this_run(stuck)} at a member that would send no events"
+        location = f"moves {listed(each.keys for each in stuck)}"
+        failure = service.failure(brief, location, stuck, Advice.REQUIRE_LEADER, is_warning=True)
+        yield UnconfirmedFailure(failure, service.due(stuck, service.noticed_at))
 
 
 def _may_have_changed_roles(service: RecoveryState) -> bool:

@@ -1,0 +1,101 @@
+"""Finds out whether another service took over from one that was cut off.  Sans-IO.
+
+Without a takeover, nothing could have overlapped, so a check that passes proves nothing.
+
+The explorer has no concept of an election.  A service has a *role* if it owns the oldest leased key in a
+range that another service has asked about.  That covers a single key that all copies try to create, and a
+queue under a prefix.  The other service has taken over once the oldest leased key there is its own.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from rusd.control.calls import KeyRange
+from rusd.explore.history import Call, Change, FaultBegan, History, Incident, Record
+from rusd.explore.rules.steady_states import is_long_lease
+from rusd.explore.waits import SILENCE, STEP_DOWN_SECONDS
+
+
+class Takeover(NamedTuple):
+    """What became of the roles of the service ``name`` after it was cut off."""
+
+    name: str
+    leases: frozenset[int]
+    """The leases of its roles.  A standby has none."""
+    successor: str = ""
+    at: float = math.inf
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether the service had a role that no other service has taken."""
+        return bool(self.leases) and not self.successor
+
+
+def find_takeover(history: History) -> Takeover | None:
+    """Return what has happened since a fault cut off a service, or None if no fault has done that."""
+    cut = next((fault for fault in reversed(history.faults) if fault.kind.needs_takeover), None)
+    if cut is None:
+        return None
+    position = next(index for index, record in enumerate(history.records) if record is cut)
+    leased: dict[bytes, Change] = {}  # oldest first
+    for record in history.records[:position]:
+        _apply(record, leased)
+    roles = _roles(history, cut, position, leased)
+    takeover = Takeover(cut.actor, frozenset(roles.values()))
+    for record in history.records[position:]:
+        if isinstance(record, Incident) and record.ends_cut:
+            break
+        _apply(record, leased)
+        for rival, keys in roles:
+            if (oldest := _oldest(leased, keys)) and oldest.actor == rival:
+                return takeover._replace(successor=rival, at=record.at)
+    return takeover
+
+
+def leader_ttl(ttls: Collection[int]) -> int:
+    """Return the TTL that a cut must outlast.  A very long lease is probably not the one for leadership."""
+    return max((ttl for ttl in ttls if not is_long_lease(ttl)), default=min(ttls, default=0))
+
+
+def overlap_seconds(ttl: int, patience: float) -> float:
+    """Return how long a cut continues after the takeover, so that a check can notice both copies at work."""
+    return max(SILENCE * patience, ttl / 2)
+
+
+def cut_seconds(ttl: int, patience: float) -> float:
+    """Return how long a cut lasts if the successor is quick."""
+    return ttl + STEP_DOWN_SECONDS + overlap_seconds(ttl, patience)
+
+
+def _roles(
+    history: History, cut: FaultBegan, position: int, leased: Mapping[bytes, Change]
+) -> dict[tuple[str, KeyRange], int]:
+    """Return the lease of each role of the cut-off service, by the service that wants it and its range.
+
+    A range that a rival has tried to write is a better sign than one that it has only read or watched.
+    Example: the copies compete for one key, but also watch a list of members.
+    """
+    calls = [each for each in history.records[:position] if isinstance(each, Call)]
+    calls = [each for each in calls if each.actor in history.services and each.actor != cut.actor]
+    written = dict.fromkeys((each.actor, keys) for each in calls for keys in each.call.access.writes)
+    read = dict.fromkeys((each.actor, keys) for each in calls for keys in each.call.access.reads)
+    for wanted in (written, read):
+        owners = {(rival, keys): _oldest(leased, keys) for rival, keys in wanted}
+        if roles := {role: each.lease for role, each in owners.items() if each and each.actor == cut.actor}:
+            return roles
+    return {}
+
+
+def _apply(record: Record, leased: dict[bytes, Change]) -> None:
+    for change in record.changes if isinstance(record, Call | Incident) else ():
+        if change.is_deletion or not change.lease:
+            leased.pop(change.key, None)
+        elif change.actor:  # a bystander's rewrite changes no owner
+            leased[change.key] = change
+
+
+def _oldest(leased: Mapping[bytes, Change], keys: KeyRange) -> Change | None:
+    return next((change for key, change in leased.items() if keys.contains(key)), None)

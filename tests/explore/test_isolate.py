@@ -1,0 +1,212 @@
+"""The fault ``isolate``, which cuts off one service for longer than its lease."""
+
+import io
+import math
+from itertools import groupby
+
+import pytest
+
+from rusd.explore import ExploreError
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.schedules.schedule import Deviation
+from tests.explore.programs import ERRORS, encode, post, watch
+from tests.explore.simulated import explore, now, pause, spawn
+
+TTL = 6
+
+
+def call(address, path, **request):
+    return post(address, path, "", 5, **request)
+
+
+def create(address, key, lease):
+    """Create a key unless it exists, and return whether it has this lease."""
+    key = encode(key)
+    compare, put = {"key": key, "target": "CREATE"}, {"request_put": {"key": key, "lease": lease}}
+    call(address, "kv/txn", compare=[compare], success=[put])
+    return call(address, "kv/range", key=key)["kvs"][0]["lease"] == lease
+
+
+def with_one_key(address, lease):
+    return create(address, "leader", lease)
+
+
+def with_a_queue(address, lease):
+    create(address, f"queue/{lease}", lease)
+    queue = call(address, "kv/range", key=encode("queue/"), range_end=encode("queue0"))["kvs"]
+    return min(queue, key=lambda each: int(each["create_revision"]))["lease"] == lease
+
+
+def with_own_keys(address, lease):
+    return create(address, f"workers/{address.name}", lease) and address.name == "a"
+
+
+class Election:
+    """Copies of a service.  One that wins works until ``overtime`` seconds after its lease could expire."""
+
+    def __init__(self, campaign=with_one_key, overtime=0, copies=2, ttl=TTL, exits=False):
+        self._campaign, self._overtime, self._copies = campaign, overtime, copies
+        self._ttl, self._exits = ttl, exits
+        self.work, self.renewals = [], []
+
+    def serve(self, address):
+        until, lease = 0, None
+
+        def work():
+            while True:
+                if now() < until:
+                    self.work.append((address.name, now()))
+                pause(0.25)
+
+        spawn(work)
+        while True:
+            try:
+                sent, lease = now(), lease or call(address, "lease/grant", TTL=self._ttl)["ID"]
+                if "TTL" in call(address, "lease/keepalive", ID=lease).get("result", ()):
+                    self.renewals.append((address.name, now()))
+                    until = sent + self._ttl + self._overtime if self._campaign(address, lease) else 0
+                else:
+                    until, lease = 0, None
+            except ERRORS:
+                if self._exits:
+                    raise
+            pause(self._ttl / 3)
+
+    def search(self, replay=None, screen=None, **options):
+        def test(etcd):
+            self.work, self.renewals = [], []
+            etcd.explore(services=[self.serve] * self._copies, **{"faults": "isolate", "depth": 1} | options)
+            assert len(list(groupby(name for name, _ in self.work))) <= 3, "two copies worked at once"
+
+        return explore(test, replay=replay, screen=screen)
+
+
+def row_of(result):
+    (row,) = result.shown_rows()
+    return f"{row.sign} {row.text}"
+
+
+@pytest.mark.parametrize("campaign", [with_one_key, with_a_queue])
+def test_a_leader_that_works_until_etcd_stops_it_fails_the_check(campaign):
+    (bug,) = Election(campaign, overtime=math.inf).search().failures
+    assert (bug.kind, bug.replay) == ("check", "a.idle.1=isolate")
+    assert "after b took over" in str(bug)
+    assert 'etcd.outage("silent", client="a")' in str(bug)
+
+
+@pytest.mark.parametrize(
+    "election",
+    [
+        Election(),
+        Election(with_a_queue),
+        Election(overtime=1.5),
+        Election(exits=True),
+        Election(ttl=400),
+    ],
+    ids=["one key", "a queue", "a little late", "exits on errors", "long lease"],
+)
+def test_a_leader_that_steps_down_passes(election):
+    result = election.search(processes=True)
+    assert (result.findings, result.has_no_verdict, result.coverage.untested) == ([], False, ())
+    assert row_of(result).startswith("✓ injected at 1 point")
+
+
+def test_the_lease_ends_two_seconds_after_its_ttl_from_the_last_renewal():
+    ends = []
+
+    def campaign(address, lease):
+        if address.name == "a":
+            return with_one_key(address, lease)
+        if not with_one_key(address, lease):
+            spawn(lambda: ends.extend(now() for _ in watch(address, "leader")))
+        return False
+
+    election = Election(campaign, ttl=30)
+    election.search(replay="a.idle.1=isolate")
+    expired_at = min(at for at in ends if at > election.renewals[0][1])
+    renewed_at = max(at for name, at in election.renewals if name == "a" and at < expired_at)
+    assert 32 <= expired_at - renewed_at < 32.5
+
+
+def test_the_overlap_counts_from_a_late_takeover():
+    free_since = {}
+
+    def campaign(address, lease):
+        if address.name == "b" and "kvs" not in call(address, "kv/range", key=encode("leader")):
+            return now() > free_since.setdefault(lease, now()) + 9 and with_one_key(address, lease)
+        return with_one_key(address, lease)
+
+    assert Election(campaign, overtime=math.inf).search().failures
+
+
+def test_without_a_takeover_there_is_no_verdict():
+    def campaign(address, lease):
+        create(address, f"members/{address.name}", lease)
+        call(address, "kv/range", key=encode("members/"), range_end=encode("members0"))
+        if address.name == "a":
+            return with_one_key(address, lease)
+        never = {"key": encode("leader"), "target": "CREATE", "create_revision": 1000}
+        call(address, "kv/txn", compare=[never], success=[{"request_put": {"key": encode("leader")}}])
+        return False
+
+    election = Election(campaign, overtime=math.inf)
+    result = election.search()
+    assert (result.has_no_verdict, result.coverage.untested) == (True, ("isolate",))
+    assert row_of(result).startswith("? no other service took over while a was cut off")
+    with pytest.raises(ExploreError, match="no other service took over"):
+        election.search(replay="a.idle.1=isolate")
+
+
+@pytest.mark.parametrize("election", [Election(with_own_keys), Election(copies=1)], ids=["registry", "alone"])
+def test_without_a_rival_there_is_no_verdict(election):
+    result = election.search()
+    assert result.has_no_verdict
+    assert "a service whose leased key another one waits for" in describe_result(result)
+    assert row_of(result).startswith("- not tried")
+
+
+def test_a_pass_of_the_standby_does_not_stand_in_for_the_holder():
+    def campaign(address, lease):
+        while address.name == "a" and "kvs" not in call(address, "kv/range", key=encode("leader")):
+            pause(0.5)
+        return with_one_key(address, lease)
+
+    result = Election(campaign, overtime=math.inf).search(runs=2)
+    assert (result.failures, result.has_no_verdict) == ([], True)
+    assert row_of(result).startswith("- not tried, because the search ended early")
+
+
+def test_a_requested_cut_comes_first_and_is_never_combined():
+    result = Election().search(faults="default,isolate", runs=3)
+    assert row_of(result).startswith("✓")
+    cut, lost = Deviation.parse("a.idle.1=isolate"), Deviation.parse("b.range.ad7.1=lost")
+    assert not lost.may_follow([cut])
+    assert not cut.may_follow([lost])
+
+
+@pytest.mark.parametrize(
+    ("copies", "faults", "has_hint"), [(2, "none", True), (1, "none", False), (2, "isolate", False)]
+)
+def test_a_search_of_several_leaseholders_names_the_missing_fault(copies, faults, has_hint):
+    text = describe_result(Election(copies=copies).search(faults=faults, depth=1))
+    assert ("Not tested: whether a service that is cut off" in text) == has_hint
+
+
+def test_the_estimate_includes_the_cut():
+    screen, estimates = io.StringIO(), Progress.estimate
+
+    def estimate(_, *arguments):
+        estimates(Progress(screen, writes_lines=True, jobs=1), *arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Progress, "estimate", estimate)
+        Election(ttl=60).search(depth=1)
+    assert "Cutting off a service takes about 92 s." in screen.getvalue()
+    assert "The search will take about 3 min" in screen.getvalue()
+
+
+def test_a_check_that_fails_after_expire_says_what_that_shows():
+    (bug,) = Election().search(faults="expire", depth=1).failures
+    assert "only fencing protects work outside etcd" in str(bug)
+    assert "paused" not in str(bug)
