@@ -7,7 +7,7 @@ import pytest
 
 from rusd.explore.runs.limits import LearnedTimings
 from tests.explore.programs import ERRORS, delete, get, put, read, watch
-from tests.explore.simulated import pause, result_of, signs, verdicts
+from tests.explore.simulated import explore, pause, result_of, signs, verdicts
 
 pytestmark = pytest.mark.full
 
@@ -42,6 +42,41 @@ def test_polling_quickly_may_replace_a_watch():
     service = falls_back(lambda address: [get(address, "k"), get(address, "k"), pause(0.015)])
     result = result_of(services=[service], faults="compact", **BRIEFLY)
     assert not result.findings and "✗" not in signs(result)
+
+
+def test_pollers_that_make_two_calls_in_a_row_do_not_keep_a_run_going():
+    rounds = []
+
+    def serve(address):
+        while True:
+            with suppress(*ERRORS):
+                get(address, "k")
+                get(address, "other")
+            rounds.append(address.name)
+            pause(0.5)
+
+    def test(etcd):
+        rounds.clear()
+        etcd.explore(services=[serve, serve], patience=4)
+
+    assert not explore(test, replay="a.range.75d.2=lost").findings
+    assert rounds.count("a") < 50
+
+
+def test_a_loop_that_begins_after_some_polls_is_detected():
+    rounds = count()
+
+    def poll(address):
+        get(address, "k")
+        pause(0.2 * (next(rounds) < 4))
+
+    def serve(address):
+        nonlocal rounds
+        rounds = count()
+        falls_back(poll)(address)
+
+    result = result_of(services=[serve], faults="compact", **BRIEFLY)
+    assert verdicts(result) == [("busy-loop", False)]
 
 
 def test_a_loop_that_ignores_the_watched_key_is_reported_as_no_recovery():

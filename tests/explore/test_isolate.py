@@ -2,6 +2,8 @@
 
 import io
 import math
+from base64 import b64decode
+from contextlib import suppress
 from itertools import groupby
 
 import pytest
@@ -10,8 +12,10 @@ from rusd.explore import ExploreError
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.schedules.schedule import Deviation
-from tests.explore.programs import ERRORS, encode, post, watch
+from tests.explore.programs import ERRORS, encode, keep_alive, post, watch
 from tests.explore.simulated import explore, now, pause, spawn
+
+pytestmark = pytest.mark.full
 
 TTL = 6
 
@@ -34,8 +38,12 @@ def with_one_key(address, lease):
 
 def with_a_queue(address, lease):
     create(address, f"queue/{lease}", lease)
+    return oldest_in_queue(address)["lease"] == lease
+
+
+def oldest_in_queue(address):
     queue = call(address, "kv/range", key=encode("queue/"), range_end=encode("queue0"))["kvs"]
-    return min(queue, key=lambda each: int(each["create_revision"]))["lease"] == lease
+    return min(queue, key=lambda each: int(each["create_revision"]))
 
 
 def with_own_keys(address, lease):
@@ -140,6 +148,34 @@ def test_the_overlap_counts_from_a_late_takeover():
     assert Election(campaign, overtime=math.inf).search().failures
 
 
+def test_a_standby_may_make_its_first_attempt_during_the_cut():
+    def campaign(address, lease):
+        is_early = address.name == "b" and sum(name == "b" for name, _ in election.renewals) < 3
+        return not is_early and with_one_key(address, lease)
+
+    election = Election(campaign)
+    assert row_of(election.search()).startswith("✓")
+
+
+def test_a_warning_about_a_standby_leaves_the_verdict_on_the_holder():
+    def campaign(address, lease):
+        if with_a_queue(address, lease):
+            return True
+        spawn(lambda: keep_renewing(address, lease))
+        while True:  # it never notices that its own key is gone
+            with suppress(*ERRORS):
+                next(watch(address, b64decode(oldest_in_queue(address)["key"]).decode()))
+                return with_a_queue(address, lease)
+
+    def keep_renewing(address, lease):
+        with suppress(*ERRORS):
+            keep_alive(address, lease)
+
+    result = Election(campaign).search()
+    assert row_of(result).startswith("! no-recovery")
+    assert (result.failures, result.has_no_verdict) == ([], False)
+
+
 def test_without_a_takeover_there_is_no_verdict():
     def campaign(address, lease):
         create(address, f"members/{address.name}", lease)
@@ -168,11 +204,13 @@ def test_without_a_rival_there_is_no_verdict(election):
 
 def test_a_pass_of_the_standby_does_not_stand_in_for_the_holder():
     def campaign(address, lease):
-        while address.name == "a" and "kvs" not in call(address, "kv/range", key=encode("leader")):
-            pause(0.5)
+        if address.name == "a" and sum(name == "a" for name, _ in election.renewals) == 1:
+            return False  # so b wins, and the search cuts off the standby first
         return with_one_key(address, lease)
 
-    result = Election(campaign, overtime=math.inf).search(runs=2)
+    election = Election(campaign, overtime=math.inf)
+    result = election.search(time=35)
+    assert result.coverage.runs == 2
     assert (result.failures, result.has_no_verdict) == ([], True)
     assert row_of(result).startswith("- not tried, because the search ended early")
 

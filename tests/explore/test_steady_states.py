@@ -235,6 +235,35 @@ def test_an_event_must_not_reach_one_process_twice(between, warns):
     assert len(list(unproven_mistakes(find_mistakes(builder.history)))) == warns
 
 
+@pytest.mark.parametrize(("steps", "warnings"), [((1, 1), 0), ((1, 0), 1), ((0, 1), 1)])
+def test_each_of_two_watches_of_one_key_has_its_own_position(steps, warnings):
+    builder = HistoryBuilder("a")
+    builder.put("b", "k")
+    for number in (1, 2):
+        builder.event(builder.watch("a", "k", builder.revision), "k")
+        builder.hold("a", *["k"] * number)
+    for step in steps:
+        builder.hold("a", "k")
+        watch = builder.watch("a", "k", builder.revision + step)
+        if not step:
+            builder.event(watch, "k")
+    assert len(list(unproven_mistakes(find_mistakes(builder.history)))) == warnings
+
+
+def test_a_watch_that_lags_behind_its_twin_may_resume_earlier():
+    builder = HistoryBuilder("a")
+    ahead = builder.watch("a", "k", 2)
+    builder.hold("a", "k")
+    builder.watch("a", "k", 2)
+    builder.put("b", "k")
+    builder.event(ahead, "k")
+    builder.hold("a")
+    builder.watch("a", "k", 3)
+    builder.hold("a", "k")
+    builder.event(builder.watch("a", "k", 2), "k")
+    assert not list(unproven_mistakes(find_mistakes(builder.history)))
+
+
 @pytest.mark.parametrize(("key", "pause", "expected"), [("n", 0.1, 1), ("n", 2, 0), ("bills/{}", 2, 1)])
 def test_the_next_round_of_periodic_work_is_not_a_repeated_write(key, pause, expected):
     steady_states = control(12, lambda builder, second: second % 2 or builder.put("a", key.format(second)))

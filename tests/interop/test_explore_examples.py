@@ -107,9 +107,13 @@ def explore(tmp_path, node_folder):
     return start
 
 
-def test_the_commands_of_the_page_find_their_bugs(explore):
+def commands_of_the_page():
     page = (ROOT / "docs" / "explore.md").read_text()
-    commands = re.findall(r"^    (rusd explore (?:.*\\\n)*.*)", page, re.MULTILINE)
+    return re.findall(r"^    (rusd explore (?:.*\\\n)*.*)", page, re.MULTILINE)
+
+
+def test_the_commands_of_the_page_find_their_bugs(explore):
+    commands = commands_of_the_page()
     gateway = "unset ETCDCTL_ENDPOINTS; exec etcdctl --endpoints $2 watch --prefix svc/"
     explore(f"echo '{gateway}' >gateway; chmod +x gateway")
     table = explore(f"{commands.pop(0)} --faults break-watch,expire --depth 1 --patience 2")
@@ -117,10 +121,19 @@ def test_the_commands_of_the_page_find_their_bugs(explore):
     shown = fenced("docs/explore.md", "console")[0].replace("66 s", "11 s")  # for this patience
     assert set(shown.splitlines()[:2]) <= set(table.stdout.splitlines())
     assert "✓ its watch breaks" in table.stdout
-    first, second = (explore(command) for command in commands if "--check" in command)
+    first, second = (explore(each) for each in commands if "--check" in each and "isolate" not in each)
     assert (first.returncode, second.returncode) == (1, 1), (first, second)
     for line in fenced("docs/explore.md", "text")[-1].splitlines():
         assert line.removesuffix(", …") in second.stdout, second.stdout
+
+
+@pytest.mark.hang_seconds(600)
+def test_the_pages_leader_keeps_working_when_it_is_cut_off(explore):
+    (command,) = (each for each in commands_of_the_page() if "isolate" in each)
+    done = explore(f"{command} --patience 6")
+    assert done.returncode == 1, done
+    assert "(isolate)   check: Two copies worked at once" in done.stdout, done
+    assert 'outage("silent"' in done.stdout
 
 
 @COMMANDS

@@ -210,6 +210,7 @@ ROWS = [
         lambda etcd: etcd.outage("refused"), lambda etcd: etcd.killed(LEADER)),
     Row("silent-events", scenes.missed_changes, PROXIED,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
+    # This is also the twin of the explorer's isolate, which adds 2 s to the lease.
     Row("silent-lease", scenes.longer_than_a_lease, PROXIED,
         lambda etcd: etcd.outage("silent"), lambda etcd: etcd.stalled(REQUESTS, RESPONSES)),
     Row("silent-abandoned", scenes.abandoned_writes, PROXIED,

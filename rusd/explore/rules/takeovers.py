@@ -10,11 +10,12 @@ queue under a prefix.  The other service has taken over once the oldest leased k
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from rusd.control.calls import KeyRange
-from rusd.explore.history import Call, Change, FaultBegan, History, Incident, Record
+from rusd.explore.history import Call, Change, History, Incident, Record
 from rusd.explore.rules.steady_states import is_long_lease
 from rusd.explore.waits import SILENCE, STEP_DOWN_SECONDS
 
@@ -36,18 +37,20 @@ class Takeover(NamedTuple):
 
 def find_takeover(history: History) -> Takeover | None:
     """Return what has happened since a fault cut off a service, or None if no fault has done that."""
-    cut = next((fault for fault in reversed(history.faults) if fault.kind.needs_takeover), None)
+    cut = next((fault for fault in history.faults if fault.kind.needs_takeover), None)
     if cut is None:
         return None
-    position = next(index for index, record in enumerate(history.records) if record is cut)
+    records = list(
+        takewhile(lambda each: not (isinstance(each, Incident) and each.ends_cut), history.records)
+    )
+    position = next(index for index, record in enumerate(records) if record is cut)
     leased: dict[bytes, Change] = {}  # oldest first
-    for record in history.records[:position]:
+    for record in records[:position]:
         _apply(record, leased)
-    roles = _roles(history, cut, position, leased)
+    rivals = set(history.services) - {cut.actor}  # their calls during the cut count, because they may be slow
+    roles = _roles(cut.actor, [it for it in records if isinstance(it, Call) and it.actor in rivals], leased)
     takeover = Takeover(cut.actor, frozenset(roles.values()))
-    for record in history.records[position:]:
-        if isinstance(record, Incident) and record.ends_cut:
-            break
+    for record in records[position:]:
         _apply(record, leased)
         for rival, keys in roles:
             if (oldest := _oldest(leased, keys)) and oldest.actor == rival:
@@ -71,20 +74,18 @@ def cut_seconds(ttl: int, patience: float) -> float:
 
 
 def _roles(
-    history: History, cut: FaultBegan, position: int, leased: Mapping[bytes, Change]
+    name: str, calls: Sequence[Call], leased: Mapping[bytes, Change]
 ) -> dict[tuple[str, KeyRange], int]:
-    """Return the lease of each role of the cut-off service, by the service that wants it and its range.
+    """Return the lease of each role of ``name``, by the rival that wants it in ``calls`` and its range.
 
     A range that a rival has tried to write is a better sign than one that it has only read or watched.
     Example: the copies compete for one key, but also watch a list of members.
     """
-    calls = [each for each in history.records[:position] if isinstance(each, Call)]
-    calls = [each for each in calls if each.actor in history.services and each.actor != cut.actor]
     written = dict.fromkeys((each.actor, keys) for each in calls for keys in each.call.access.writes)
     read = dict.fromkeys((each.actor, keys) for each in calls for keys in each.call.access.reads)
     for wanted in (written, read):
         owners = {(rival, keys): _oldest(leased, keys) for rival, keys in wanted}
-        if roles := {role: each.lease for role, each in owners.items() if each and each.actor == cut.actor}:
+        if roles := {role: each.lease for role, each in owners.items() if each and each.actor == name}:
             return roles
     return {}
 
