@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import importlib
 import os
 import pickle
 import re
@@ -451,6 +452,8 @@ class ForkedActor(_ProcessActor):
                 sys.stderr = open(errors, "w", buffering=1, errors="replace")  # noqa: SIM115
             _drop_sockets(self._ports)
             settle_after_fork()
+            if fork_server := sys.modules.get("multiprocessing.forkserver"):
+                importlib.reload(fork_server)  # forgets the parent's server, which only the parent can use
             os.environ.update(address.env | self._process_tree.variables)
             threading.Thread(target=self._answer, args=(answers,), daemon=True).start()
             result.write(_pickled(self._function.call(address)))
