@@ -338,7 +338,8 @@ class Call:
     ``answer`` are human-readable descriptions of the request and response.  A write has a ``digest``, which
     is equal for identical requests, and ``puts``, the keys and values that it may set.  ``revision`` is the
     revision that an acknowledged write created.  ``ranges`` are the keys that a write or transaction refers
-    to, as (key, range end) in Latin-1, beginning with those that it may change.
+    to, as (key, range end) in Latin-1, beginning with those that it may change.  ``lease`` is the lease
+    that a successful call granted or revoked, and ``ttl`` is the granted TTL in seconds.
     """
 
     id: int
@@ -354,6 +355,8 @@ class Call:
     puts: tuple[tuple[str, str], ...] = ()
     revision: int = 0
     ranges: tuple[tuple[str, str], ...] = ()
+    lease: int = 0
+    ttl: int = 0
 
 
 @attrs.frozen

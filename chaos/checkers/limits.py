@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from rusd.base.words import counted
 
-from ..history import History, Note, Status, Unfinished
-from . import election, hashes, watch
+from ..history import History, Note, Status, Traffic, Unfinished
+from . import election, hashes, usage, watch
 
 _LEFT_OUT = (
     "left out: the checks access, certificate, election, exit, hash, past and state, and the check for"
@@ -22,6 +22,12 @@ def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
         texts.append(
             "left out: the checks of requests (access, completeness, lease, linearizability, lock, past and"
             " totals), because they need the tool's own clients"
+        )
+    if not gaps and usage.has_kept_its_leases(history):
+        none = "none that had a key" if any(one.hidden for one in history.each(Traffic)) else "none"
+        texts.append(
+            f"left out: the loss of a lease, because the command held leases and {none} expired; to test"
+            " that, use 'rusd explore --faults isolate' with --service twice and a --check"
         )
     if not history.is_external and not election.applies_to(history) and any(history.each(Status)):
         texts.append("left out: the election check, because etcd can report a new leader with an old term")

@@ -11,7 +11,7 @@ import attrs
 
 from rusd.base.words import counted
 
-from ..history import FAILED, OK, UNKNOWN, Call, History, Load, Traffic
+from ..history import FAILED, OK, UNKNOWN, Call, Delivery, End, History, Load, Skew, Traffic
 from .responses import ResponseRate
 
 
@@ -100,6 +100,31 @@ def why_untested(history: History) -> str:
         f" {last - load.begun:.1f} s after it started, and no fault occurred in that time; make it run for"
         " longer"
     )
+
+
+def has_kept_its_leases(history: History) -> bool:
+    """Return whether the user's command held leases, and none of them can have expired while it ran.
+
+    etcd doesn't report an expiry.  So the command must have revoked each lease, or the lease must still have
+    had a key or time left when the command ended.  ``history`` must have no gaps.
+    """
+    load = next((one for one in history.of(Load) if one.command), None)
+    if load is None or not history.of(End):
+        return False
+    calls = [call for call in history.each(Call) if call.outcome == OK and call.method.startswith("Lease/")]
+    grants = [call for call in calls if call.method == "Lease/LeaseGrant"]
+    revoked = Counter(call.lease for call in calls if call.method == "Lease/LeaseRevoke" and call.lease)
+    held = Counter(call.lease for call in grants)  # an id can be granted again after it has expired
+    ended = load.ended + 1  # a client can learn of an expiry before the leader has deleted the keys
+    latest: dict[str, tuple[int, int]] = {}  # each key's revision and lease
+    for kv in (event.kv for one in history.each(Delivery) if one.at <= ended for event in one.events):
+        latest[kv.key] = max(latest.get(kv.key, (0, 0)), (kv.mod, kv.lease))
+        if kv.lease:
+            held.setdefault(kv.lease, 1)  # TLS hides the grant
+    alive = {lease for _, lease in latest.values() if lease}
+    if not history.of(Skew):  # a fast clock shortens a TTL
+        alive |= {call.lease for call in grants if call.invoked + call.ttl > ended}
+    return bool(held) and held <= revoked + Counter(alive)
 
 
 def _hardly_answered(history: History) -> ResponseRate | None:

@@ -95,6 +95,15 @@ def test_grpc_calls_are_recorded_with_their_responses_in_any_order(piece: int) -
     assert "request timed out" in wire.calls[1].answer
 
 
+def test_a_grant_and_a_revocation_are_recorded_with_their_lease() -> None:
+    wire = Wire()
+    wire.post("/v3/lease/grant", b'{"TTL":1}')
+    wire.respond(200, b'{"ID":"7","TTL":"2"}')
+    wire.post("/v3/lease/revoke", b'{"ID":"7"}')
+    wire.respond(200, b"{}")
+    assert [(call.lease, call.ttl) for call in wire.calls] == [(7, 2), (7, 0)]
+
+
 @pytest.mark.parametrize("piece", [1, 10_000])
 def test_json_calls_are_recorded_one_after_the_other(piece: int) -> None:
     wire = Wire(piece)
