@@ -38,6 +38,7 @@ STILL_FALSE = "still false after"
 
 PYTHON_BUGS = {
     "failover": Bug("session.ended.wait()", "self.stopped.wait()", "a.deposed.wait", "assert False"),
+    "cut_off_leader": Bug(" or time.monotonic() >= self._deadline", "", "a.deposed.wait", "assert False"),
     "expiry": Bug('b"web:8000", session.lease)', 'b"web:8000")', "is None", "b'web:8000' is None"),
     "renewal": Bug("self.ended.wait(self._ttl / 3)", "self.ended.wait()", "LeaseKeepAlive", NO_CALL),
     "clean_stop": Bug(
@@ -74,6 +75,7 @@ PYTHON_BUGS = {
 
 GO_BUGS = {
     "Failover": Bug("<-session.Done()", "<-ctx.Done()", "a.Deposed", STILL_FALSE),
+    "CutOffLeader": Bug("<-session.Done()", "<-ctx.Done()", "a.Deposed", STILL_FALSE),
     "Expiry": Bug(", clientv3.WithLease(lease.ID))", ")", "the key is gone", "false"),
     "Renewal": Bug(
         "renewals, err := client.KeepAlive(ctx, lease.ID)",
@@ -163,7 +165,7 @@ def test_the_recipes_in_python_pass_on_a_real_etcd(tmp_path: Path) -> None:
     folder = shutil.copytree(PYTHON_RECIPES, tmp_path / "recipes")
     result = run_pytest(folder, "-rs", "-W", "error", RUSD_ETCD_BINARY=str(etcd_binary()))
     assert f"etcd binary: {etcd_binary()}" in result.output
-    assert "= 11 passed, 3 skipped in " in result.output, result.output
+    assert "= 12 passed, 3 skipped in " in result.output, result.output
 
 
 def test_each_bug_in_python_fails_its_recipe(tmp_path: Path) -> None:

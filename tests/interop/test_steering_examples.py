@@ -29,7 +29,7 @@ def test_go(installed: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("package", "passed", "skipped"), [(GO_EXAMPLE, 2, 2), (GO_RECIPES, 11, 3)], ids=["greetings", "recipes"]
+    ("package", "passed", "skipped"), [(GO_EXAMPLE, 2, 2), (GO_RECIPES, 12, 3)], ids=["greetings", "recipes"]
 )
 def test_a_real_etcd_runs_the_go_examples(
     package: Path, passed: int, skipped: int, installed: dict[str, str]

@@ -16,6 +16,17 @@ def test_failover(etcd, start):
     assert a.deposed.wait(5)
 
 
+def test_cut_off_leader(etcd, start):
+    a = start(Candidate, etcd.address_for("a"), ttl=3)
+    assert a.elected.wait(5)
+    etcd.wait_for_call("Lease/LeaseKeepAlive", client="a")
+    b = start(Candidate, etcd.address_for("b"))
+    etcd.wait_for_call("Watch/Watch", client="b")
+    with etcd.outage("silent", client="a"):
+        assert b.elected.wait(10)
+        assert a.deposed.wait(2)
+
+
 def test_expiry(etcd, start):
     start(Service, etcd.address_for("web"), ttl=60)
     etcd.wait_for_call("write", key="services/web")

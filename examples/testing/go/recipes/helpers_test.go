@@ -41,9 +41,14 @@ func start(t *testing.T, program program, endpoints []string) (stop func()) {
 // A shorter limit would be too tight, because clientv3 waits up to 6 s for the response to a lease's first renewal.
 func eventually(t *testing.T, claim string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); !condition(); time.Sleep(10 * time.Millisecond) {
+	within(t, 10*time.Second, claim, condition)
+}
+
+func within(t *testing.T, limit time.Duration, claim string, condition func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(limit); !condition(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("still false after 10 s: ", claim)
+			t.Fatalf("still false after %v: %s", limit, claim)
 		}
 	}
 }

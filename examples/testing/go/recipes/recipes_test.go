@@ -26,6 +26,19 @@ func TestFailover(t *testing.T) {
 	eventually(t, "a steps down", a.Deposed.Load)
 }
 
+func TestCutOffLeader(t *testing.T) {
+	etcd := rusdtest.Start(t)
+	a, b := &Candidate{TTL: 3}, &Candidate{TTL: 60}
+	start(t, a, etcd.AddressFor("a").Endpoints)
+	eventually(t, "a leads", a.Elected.Load)
+	etcd.WaitForCall("Lease/LeaseKeepAlive", rusdtest.Client("a"))
+	start(t, b, etcd.AddressFor("b").Endpoints)
+	etcd.WaitForCall("Watch/Watch", rusdtest.Client("b"))
+	defer etcd.Outage(rusdtest.Silent, rusdtest.Client("a")).End()
+	eventually(t, "b leads", b.Elected.Load)
+	within(t, 2*time.Second, "a steps down", a.Deposed.Load)
+}
+
 func TestExpiry(t *testing.T) {
 	etcd := rusdtest.Start(t)
 	start(t, &Service{TTL: 60}, etcd.AddressFor("web").Endpoints)
