@@ -182,7 +182,7 @@ def has_usual_changes(mistake: Mistake, changes: Counter[str], usual: Counter[st
 
     All actors count together, because workers that share a queue divide their jobs differently in each run.
     """
-    return all(changes[name] <= usual[name] for name in map(_name, mistake.keys))
+    return all(0 < changes[name] <= usual[name] for name in map(_name, mistake.keys))
 
 
 def view(mistake: Mistake, data: Data) -> tuple[tuple[str, ...], ...]:
