@@ -12,7 +12,7 @@ from rusd.explore import ExploreError
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.schedules.schedule import Deviation
-from tests.explore.programs import ERRORS, encode, keep_alive, post, watch
+from tests.explore.programs import ERRORS, encode, keep_alive, post, put, watch
 from tests.explore.simulated import explore, now, pause, spawn
 
 pytestmark = pytest.mark.full
@@ -108,11 +108,12 @@ def test_a_leader_that_works_until_etcd_stops_it_fails_the_check(campaign):
     [
         Election(),
         Election(with_a_queue),
+        Election(copies=3),
         Election(overtime=1.5),
         Election(exits=True),
         Election(ttl=400),
     ],
-    ids=["one key", "a queue", "a little late", "exits on errors", "long lease"],
+    ids=["one key", "a queue", "two standbys", "a little late", "exits on errors", "long lease"],
 )
 def test_a_leader_that_steps_down_passes(election):
     result = election.search(processes=True)
@@ -137,13 +138,28 @@ def test_the_lease_ends_two_seconds_after_its_ttl_from_the_last_renewal():
     assert 32 <= expired_at - renewed_at < 32.5
 
 
-def test_the_overlap_counts_from_a_late_takeover():
+def join_members(address, lease):
+    create(address, f"members/{address.name}", lease)
+    call(address, "kv/range", key=encode("members/"), range_end=encode("members0"))
+
+
+@pytest.mark.parametrize(
+    "other_role",
+    [lambda *_: None, lambda address, lease: create(address, "compactor", lease), join_members],
+    ids=["no other role", "a second key", "a list of members"],
+)
+def test_the_overlap_counts_from_the_last_takeover(other_role):
     free_since = {}
 
     def campaign(address, lease):
-        if address.name == "b" and "kvs" not in call(address, "kv/range", key=encode("leader")):
-            return now() > free_since.setdefault(lease, now()) + 9 and with_one_key(address, lease)
-        return with_one_key(address, lease)
+        other_role(address, lease)
+        if address.name == "a":
+            return with_one_key(address, lease)
+        if found := call(address, "kv/range", key=encode("leader")).get("kvs"):
+            if other_role is join_members:  # it never tries to write a key that exists
+                return found[0]["lease"] == lease
+            return with_one_key(address, lease)
+        return now() > free_since.setdefault(lease, now()) + 9 and with_one_key(address, lease)
 
     assert Election(campaign, overtime=math.inf).search().failures
 
@@ -178,8 +194,7 @@ def test_a_warning_about_a_standby_leaves_the_verdict_on_the_holder():
 
 def test_without_a_takeover_there_is_no_verdict():
     def campaign(address, lease):
-        create(address, f"members/{address.name}", lease)
-        call(address, "kv/range", key=encode("members/"), range_end=encode("members0"))
+        join_members(address, lease)
         if address.name == "a":
             return with_one_key(address, lease)
         never = {"key": encode("leader"), "target": "CREATE", "create_revision": 1000}
@@ -189,7 +204,7 @@ def test_without_a_takeover_there_is_no_verdict():
     election = Election(campaign, overtime=math.inf)
     result = election.search()
     assert (result.has_no_verdict, result.coverage.untested) == (True, ("isolate",))
-    assert row_of(result).startswith("? no other service took over while a was cut off")
+    assert row_of(result).startswith("? no other service took over leader while a was cut off")
     with pytest.raises(ExploreError, match="no other service took over"):
         election.search(replay="a.idle.1=isolate")
 
@@ -198,8 +213,18 @@ def test_without_a_takeover_there_is_no_verdict():
 def test_without_a_rival_there_is_no_verdict(election):
     result = election.search()
     assert result.has_no_verdict
-    assert "a service whose leased key another one waits for" in describe_result(result)
+    assert "two services that compete for a leased key" in describe_result(result)
     assert row_of(result).startswith("- not tried")
+
+
+def test_a_long_lease_that_no_rival_wants_is_not_waited_for():
+    election = Election(with_own_keys, ttl=3600)
+    assert election.search().seconds < 100
+
+
+def test_actors_with_all_faults_get_no_row_for_it():
+    result = explore(lambda etcd: etcd.explore(lambda address: put(address, "k", 1), faults="all", depth=1))
+    assert (result.shown_rows(), result.coverage.untested, result.has_no_verdict) == ([], (), False)
 
 
 def test_a_pass_of_the_standby_does_not_stand_in_for_the_holder():
@@ -246,5 +271,5 @@ def test_the_estimate_includes_the_cut():
 
 def test_a_check_that_fails_after_expire_says_what_that_shows():
     (bug,) = Election().search(faults="expire", depth=1).failures
-    assert "only fencing protects work outside etcd" in str(bug)
+    assert "only fencing prevents that" in str(bug)
     assert "paused" not in str(bug)

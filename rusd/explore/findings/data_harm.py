@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+from collections import Counter
 from collections.abc import Sequence
 
 import attrs
@@ -108,9 +109,8 @@ class DataHarm:
         Example: a worker finds that its first transfer was applied despite the error, and makes the second.
         """
         is_retry = RULES[mistake.rule].evidence is Evidence.USUAL_DATA
-        if not is_retry or self.base is None or mistake.actor in outcome.services:
-            return False
-        return has_usual_changes(mistake, outcome.changes, self.base.changes)
+        usual = self.base.changes if self.base else Counter()
+        return is_retry and has_usual_changes(mistake, outcome.changes, usual)
 
     def _harm_to_own_keys(self, case: Case, mistake: Mistake) -> Work[tuple[Failure, Outcome | None]]:
         """Check whether a mistake corrupted the keys that it touched.

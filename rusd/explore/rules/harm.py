@@ -31,6 +31,9 @@ RULES_OF_DATA = tuple(name for name, rule in RULES.items() if rule.evidence in _
 Data = Mapping[str, tuple[str, ...]]
 """The final values of the keys that a run changed, indexed by key name with ids masked."""
 
+Changes = Counter[tuple[str, str]]
+"""The number of changes by actor and key name.  The actor "" stands for all of them."""
+
 _SHOWN_CHARACTERS = 40
 
 
@@ -171,18 +174,21 @@ def data_of(changed: Mapping[bytes, bytes | None]) -> Data:
     return {name: tuple(sorted(each)) for name, each in values.items()}
 
 
-def count_changes(history: History) -> Counter[str]:
-    """Return how often the actors changed each key.  Services are left out, because they may use timers."""
+def count_changes(history: History) -> Changes:
+    """Return how often each actor changed each key.  Services are left out, because they may use timers."""
     calls = (call for call in history.of(Call) if call.actor not in history.services)
-    return Counter(_name(change.key) for call in calls for change in call.changes)
+    named = [(call.actor, _name(change.key)) for call in calls for change in call.changes]
+    return Counter(named) + Counter(("", name) for _, name in named)
 
 
-def has_usual_changes(mistake: Mistake, changes: Counter[str], usual: Counter[str]) -> bool:
+def has_usual_changes(mistake: Mistake, changes: Changes, usual: Changes) -> bool:
     """Return whether the keys of ``mistake`` changed no more often than they do without a fault.
 
-    All actors count together, because workers that share a queue divide their jobs differently in each run.
+    That must hold for the actor, because its second charge may leave too little for another actor.  It must
+    also hold for all actors together, because workers that share a queue may divide their jobs differently.
     """
-    return all(0 < changes[name] <= usual[name] for name in map(_name, mistake.keys))
+    names = [(actor, _name(key)) for actor in (mistake.actor, "") for key in mistake.keys]
+    return all(0 < changes[name] <= usual[name] for name in names)
 
 
 def view(mistake: Mistake, data: Data) -> tuple[tuple[str, ...], ...]:
