@@ -10,19 +10,26 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.course import check
 from rusd.teaching.course import mistakes
 
 
+def sources() -> Iterator[str]:
+    """Yield the source of each wrong Raft."""
+    file = Path(__file__).with_suffix(".json")
+    for mistake in json.loads(file.read_text(encoding="utf-8")):
+        base = (file.parent.parent / mistake["base"]).read_text(encoding="utf-8")
+        yield mistakes.edited(mistakes.without_reasons(base), mistake["edits"])
+
+
 def main(options: list[str]) -> None:
     """Print the stage in which each mistake fails."""
-    file = Path(__file__).with_suffix(".json")
     caught = []
-    for number, mistake in enumerate(json.loads(file.read_text(encoding="utf-8")), 1):
-        base = (file.parent.parent / mistake["base"]).read_text(encoding="utf-8")
-        stage = check(mistakes.edited(base, mistake["edits"]), *options).stage
+    for number, source in enumerate(sources(), 1):
+        stage = check(source, *options).stage
         caught.append(bool(stage))
         print(f"{number:2}  {f'fails stage {stage}' if stage else 'passes'}", flush=True)
     print(f"\n{sum(caught)} of {len(caught)} mistakes are caught")

@@ -17,6 +17,7 @@ class Mistake:
     """A bug to insert into the solution.
 
     ``stage`` is the stage that covers it.  ``edits`` maps snippets of the solution to their replacements.
+    They also reword a comment that states what the code no longer does.
     """
 
     stage: int
@@ -33,7 +34,15 @@ def source(number: int | None = None, *, with_members: bool = False) -> str:
     mistake = None if number is None else MISTAKES[number - 1]
     if with_members or (mistake and mistake.stage == 8):
         text = patched(text, (files(__package__) / "members.diff").read_text(encoding="utf-8"))
-    return edited(text, mistake.edits) if mistake else text
+    return edited(without_reasons(text), mistake.edits) if mistake else text
+
+
+def without_reasons(text: str) -> str:
+    """Remove the comments that begin with ``# Why:``.
+
+    The reason for a broken rule would give a mistake away, and so would a gap where only that one is missing.
+    """
+    return re.sub(r"^ *# Why: .*\n( *# .*\n)*", "", text, flags=re.MULTILINE)
 
 
 def patched(text: str, diff: str) -> str:
@@ -56,6 +65,7 @@ def edited(text: str, edits: Mapping[str, str]) -> str:
 
 
 _IS_OLD = "if message.term < self.currentTerm:"
+_NOT_ALL_MESSAGES = {", which hold for all messages, and then handle this one": ", and handle the message"}
 _UP_TO_DATE = "(request.lastLogTerm, request.lastLogIndex) >= (last_term, self.last_index)"
 _FITS = "if self.has(request.prevLogIndex, request.prevLogTerm):"
 _OWN_TERM = " and self.term_at(stored) == self.currentTerm"
@@ -82,7 +92,8 @@ MISTAKES = (
     Mistake(
         1,
         "on_message accepts a vote from an earlier term, and the candidate counts it.",
-        {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, RequestVoteReply):"},
+        {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, RequestVoteReply):"}
+        | _NOT_ALL_MESSAGES,
     ),
     Mistake(
         1,
@@ -107,7 +118,10 @@ MISTAKES = (
     Mistake(
         1,
         "A heartbeat does not reset the election timer, so the followers depose every leader.",
-        {"self.role = FOLLOWER\n        self.reset_election_timer()\n": "self.role = FOLLOWER\n"},
+        {
+            "self.role = FOLLOWER\n        self.reset_election_timer()\n": "self.role = FOLLOWER\n",
+            ", and that it is alive": "",
+        },
     ),
     Mistake(
         1,
@@ -117,7 +131,10 @@ MISTAKES = (
     Mistake(
         1,
         "enter_term adopts the higher term, but a leader does not step down.",
-        {"self.role = FOLLOWER\n        self.currentTerm,": "self.currentTerm,"},
+        {
+            "self.role = FOLLOWER\n        self.currentTerm,": "self.currentTerm,",
+            "Become a follower in a": "Adopt a",
+        },
     ),
     # -- replication
     Mistake(
@@ -177,12 +194,16 @@ MISTAKES = (
     Mistake(
         2,
         "on_message accepts an AppendEntries from a deposed leader.",
-        {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, AppendEntries):"},
+        {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, AppendEntries):"}
+        | _NOT_ALL_MESSAGES,
     ),
     Mistake(
         2,
         "commit applies only the entry at commitIndex, and skips those before it.",
-        {"self.lastApplied += 1": "self.lastApplied = self.commitIndex"},
+        {
+            "self.lastApplied += 1": "self.lastApplied = self.commitIndex",
+            "apply the entries up to it": "update the state machine",
+        },
     ),
     # -- crashes
     Mistake(3, "handle_request_vote does not save the vote.", {_SAVE_VOTE: "request.candidateId\n"}),
@@ -248,7 +269,8 @@ MISTAKES = (
         {
             "index < self.base or (index <= self.last_index and self.term_at(index) == term)": (
                 "index <= self.last_index and self.term_at(index) == term"
-            )
+            ),
+            "  Committed entries always do.": "",
         },
     ),
     Mistake(
@@ -291,7 +313,8 @@ MISTAKES = (
     Mistake(
         2,
         "on_message accepts a reply from an earlier term, and the leader uses its matchIndex.",
-        {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, AppendEntriesReply):"},
+        {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, AppendEntriesReply):"}
+        | _NOT_ALL_MESSAGES,
     ),
     Mistake(
         2,
@@ -351,7 +374,10 @@ MISTAKES = (
     Mistake(
         8,
         "A new leader starts a change before it commits an entry from its own term: the bug found in 2015.",
-        {_IS_READY: "self.changed_at <= self.commitIndex"},
+        {
+            _IS_READY: "self.changed_at <= self.commitIndex",
+            ", so that a later request finds a committed entry from this term": "",
+        },
     ),
     Mistake(
         8,
@@ -362,6 +388,7 @@ MISTAKES = (
             ),
             "self.changed_at <= self.commitIndex and ": "self.last_index == self.commitIndex and ",
             "(self.lastApplied))\n": "(self.lastApplied))\n        self.update_members()\n",
+            ", committed or not": "",
         },
     ),
     Mistake(
@@ -372,7 +399,8 @@ MISTAKES = (
                 "new\n            self.persist()\n"
                 "            if any(members_of(entry.command) for entry in new):\n"
                 "                self.update_members()\n"
-            )
+            ),
+            "  Call this whenever the log changes.": "",
         },
     ),
     Mistake(
@@ -409,6 +437,9 @@ MISTAKES = (
     Mistake(
         8,
         "A leader without a majority never steps down, so it ignores every candidate.",
-        {"if self.is_majority(self.heard | {self.me}):": "if self.is_majority(self.members):"},
+        {
+            "if self.is_majority(self.heard | {self.me}):": "if self.is_majority(self.members):",
+            "Step down unless a majority has answered recently": "Decide whether to remain the leader",
+        },
     ),
 )

@@ -62,7 +62,9 @@ class Raft:
         self.reset_election_timer()
 
     def persist(self) -> None:
-        """Sync the persistent state.  This comes before any message that relies on it."""
+        """Sync the persistent state."""
+        # Why: a vote or an acknowledgement is a promise, so the sync comes before the reply.  Otherwise a
+        # server could restart without it, and vote twice in a term or lose an entry that a leader counted.
         self.host.save(
             currentTerm=self.currentTerm, votedFor=self.votedFor, log=self.log, snapshot=self.snapshot
         )
@@ -240,6 +242,9 @@ class Raft:
         self.matchIndex[peer] = max(self.matchIndex[peer], index)
         self.nextIndex[peer] = self.matchIndex[peer] + 1
         stored = self.reached_by_majority(self.last_index, self.matchIndex)
+        # Why: an entry of an earlier term is not safe even on a majority, because a server whose last entry
+        # has a higher term can still win and overwrite it (figure 8).  Once a majority has an entry of the
+        # current term, only servers with that entry can win, so it is safe with all entries before it.
         if stored > self.commitIndex and self.term_at(stored) == self.currentTerm:
             self.commit(stored)
 
@@ -267,6 +272,8 @@ class Raft:
         if self.has(request.prevLogIndex, request.prevLogTerm):
             self.store(request.entries)
             match = request.prevLogIndex + len(request.entries)
+            # Why: this request proves that the logs agree only up to `match`.  Later entries may come from a
+            # deposed leader, and differ from those that leaderCommit refers to.
             self.commit(min(request.leaderCommit, match))
             reply = AppendEntriesReply(self.currentTerm, True, matchIndex=match, round=request.round)
         else:
@@ -276,6 +283,8 @@ class Raft:
 
     def store(self, entries: list[Entry]) -> None:
         """Put a leader's entries into the log."""
+        # Why: entries are deleted only from the first conflict on, because this request may be an old one
+        # that arrives late.  Cutting the log at its end would lose entries that were acknowledged since.
         new = [entry for entry in entries if not self.has(entry.index, entry.term)]
         if new:
             self.log[new[0].index - self.base - 1 :] = new
@@ -318,8 +327,11 @@ class Raft:
         """Start a round of heartbeats, which shows whether this server is still the leader."""
         if self.role != LEADER:
             return
+        # Why: a new leader's commitIndex may lag until it commits an entry of its own term, so a read could
+        # miss a committed write.  §8 appends a blank entry (a no-op) right after the election.  Here it can
+        # wait for the first read, because a client's command is such an entry too.
         if self.term_at(self.last_index) != self.currentTerm:
-            self.append(None)  # a no-op: committing it tells a new leader what is committed
+            self.append(None)
         self.round += 1
         self.reads[self.round] = read
         self.broadcast()

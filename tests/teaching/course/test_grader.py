@@ -54,7 +54,7 @@ def test_the_solution_passes(seeds: int | None) -> None:
 
 
 def test_the_solution_is_short() -> None:
-    assert len(mistakes.source().splitlines()) <= 400
+    assert len(mistakes.source().splitlines()) < 380
 
 
 @pytest.mark.full
