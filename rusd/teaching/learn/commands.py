@@ -16,7 +16,7 @@ from rusd.raft import Node
 from rusd.teaching.events import wording
 from rusd.teaching.events.recorder import Recorder
 from rusd.teaching.learn import given
-from rusd.teaching.learn.cluster import NUMBERED, Cluster, StepError
+from rusd.teaching.learn.cluster import NUMBERED, Cluster, StepError, spellings
 from rusd.teaching.learn.given import MAX_VALUE_LENGTH
 
 _PLACEHOLDERS = {  # the pattern for each word in capitals, and an example
@@ -33,6 +33,7 @@ _PLACEHOLDERS = {  # the pattern for each word in capitals, and an example
     "NUMBER": (r"(\d{1,3})", "2"),
     "CONDITION": (r"(.+)", "a leads"),
 }
+_SERVER_PLACEHOLDERS = frozenset({"SERVER", "NAME", "LEADER", "SENDER", "SERVERS"})
 _COMMON_WORDS = frozenset(
     {"a", "as", "at", "does", "from", "has", "have", "in", "is", "not", "the", "to", "until"}
 )
@@ -119,16 +120,45 @@ def _leads(cluster: Cluster, name: str, term: str | None = None) -> bool:
     return server in cluster.leaders() and (term is None or cluster.running(name).term == int(term))
 
 
+def _check_word(cluster: Cluster, word: str, *, is_in_log: bool) -> None:
+    """Raise ``StepError`` unless ``word`` is a value or an entry, because every log would lack it.
+
+    A value that has not been written is accepted, unless it looks like a mistake: ``[1:x]`` is copied from a
+    diagram, ``.`` is meant as the blank entry, and a number in a log is meant as a term or an index.
+    """
+    value = re.sub(r"^[1-9][0-9]*:", "", word)
+    if word in cluster.values or value in cluster.values or value == wording.BLANK:
+        return
+    is_value = re.fullmatch(rf"[!-~]{{1,{MAX_VALUE_LENGTH}}}(/[a-z][0-9]+)?", value)
+    looks_wrong = re.search(r"^\.$|^[\[(]|:", value) or (is_in_log and word.isdigit())
+    if not is_value or looks_wrong:
+        raise StepError(
+            f"`{word}` is neither a value that was written nor an entry. Write a value such as x, an entry"
+            f" such as 2:x, or a blank entry such as 2:{wording.BLANK}"
+        )
+
+
 def _has(cluster: Cluster, name: str, entries: str) -> bool:
     """Return whether a server's log contains the given entries consecutively."""
-    labels = [wording.label(entry) for entry in cluster.server(name).entries]
+    log = [spellings(entry) for entry in cluster.server(name).entries]
     wanted = entries.split()
-    return any(labels[at : at + len(wanted)] == wanted for at in range(len(labels)))
+    for word in wanted:
+        _check_word(cluster, word, is_in_log=True)
+    starts = range(len(log) - len(wanted) + 1)
+    return any(all(word in log[at] for at, word in enumerate(wanted, start)) for start in starts)
 
 
-def _has_committed(cluster: Cluster, name: str, label: str) -> bool:
+def _has_committed(cluster: Cluster, name: str, word: str) -> bool:
     server = cluster.server(name)
-    return any(wording.label(each) == label for each in server.entries if each.index <= server.commit)
+    _check_word(cluster, word, is_in_log=True)
+    in_snapshot = [each for each in cluster.committed if each.index <= server.base_index]
+    in_log = [each for each in server.entries if each.index <= server.commit]
+    return any(word in spellings(each) for each in in_snapshot + in_log)
+
+
+def _is_committed(cluster: Cluster, word: str) -> bool:
+    _check_word(cluster, word, is_in_log=False)
+    return cluster.was_committed(word)
 
 
 def _is_in_term(cluster: Cluster, name: str, term: str) -> bool:
@@ -146,20 +176,20 @@ CONDITIONS: tuple[Phrase[bool], ...] = (
     Phrase("SERVER leads term NUMBER", "the server is the leader of this term", _leads),
     Phrase("SERVER does not lead", "the server is not the leader", lambda *a: not _leads(*a)),
     Phrase("SERVER is in term NUMBER", "this is the server's current term", _is_in_term),
-    Phrase("SERVER lacks ENTRY", "the log does not contain this entry", lambda *a: not _has(*a)),
+    Phrase("SERVER lacks ENTRY", "the log does not contain this entry or value", lambda *a: not _has(*a)),
     Phrase("SERVER has committed ENTRY", "the server knows that this entry is committed", _has_committed),
     Phrase(
         "SERVER has not committed ENTRY",
         "the server does not know that this entry is committed",
         lambda *a: not _has_committed(*a),
     ),
-    Phrase("SERVER has ENTRIES", "the log contains these entries, such as 2:x", _has),
+    Phrase("SERVER has ENTRIES", "the log contains these entries, such as 2:x or x", _has),
     Phrase("SERVERS have the same log", "these servers have identical logs", _same_logs),
-    Phrase("VALUE is committed", "a server has committed this value", Cluster.was_committed),
+    Phrase("VALUE is committed", "a server has committed this value or entry", _is_committed),
     Phrase(
         "VALUE is not committed",
-        "no server has committed this value",
-        lambda *a: not Cluster.was_committed(*a),
+        "no server has committed this value or entry",
+        lambda *a: not _is_committed(*a),
     ),
     Phrase(
         "SERVER answers VALUE",
@@ -343,6 +373,18 @@ def without_comment(line: str, servers: Container[str]) -> str:
 def starts_cluster(line: str) -> bool:
     """Return whether ``line`` is a ``servers`` command, which doesn't need an existing cluster."""
     return line.split()[:1] == ["servers"]
+
+
+def servers_in(line: str) -> list[str]:
+    """Return the words of a command that stand for servers, such as ``a`` in ``write x to a``."""
+    if line.startswith(f"{GIVEN} "):  # its pattern doesn't tell where the names end
+        return list(_state(*line.split()[1:]))
+    for phrase in COMMANDS:
+        if found := phrase.expression.fullmatch(line):
+            slots = [word for word in phrase.pattern.split() if word in _PLACEHOLDERS]
+            filled = zip(slots, found.groups(), strict=True)
+            return [name for slot, words in filled if slot in _SERVER_PLACEHOLDERS for name in words.split()]
+    return []
 
 
 def picks_message(line: str) -> bool:

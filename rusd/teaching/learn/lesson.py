@@ -28,7 +28,7 @@ import inspect
 import itertools
 import re
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from importlib.resources import files
 
 import attrs
@@ -121,12 +121,13 @@ def parse(name: str, text: str) -> Lesson:
     """
     lines = textwrap.dedent("\n".join(text.splitlines())).splitlines()
     title = lines[0].strip() if lines else ""
-    if not title or title.startswith("Rule:"):
+    if not title or title.startswith("Rule:") or _begins_with_servers(lines):
         raise LessonError(f"{name}, line 1: the first line must be the title")
     header, body_starts = _read_header(name, lines)
     rule = _read_rule(name, header) if header else NO_RULE
     parts: dict[str, list[Paragraph]] = {"": [], WITH: [], WITHOUT: []}
     part = ""
+    servers = _server_names(lines)
     for number, paragraph in _paragraphs(lines, body_starts):
         if paragraph.lines[0].startswith("=="):
             part = paragraph.lines[0].strip()
@@ -136,10 +137,29 @@ def parse(name: str, text: str) -> Lesson:
         if paragraph.is_step:
             _check_step(name, number, paragraph)
         else:
-            _check_text(name, number, paragraph)
+            _check_text(name, number, paragraph, servers)
         if kept := [line for line in paragraph.lines if line]:  # a line with only a comment is empty
             parts[part].append(attrs.evolve(paragraph, lines=kept))
     return Lesson(name, title, rule, parts[""], parts[WITH], parts[WITHOUT])
+
+
+def _begins_with_servers(lines: Sequence[str]) -> bool:
+    """Return whether the first line is the ``servers`` command that the next command needs.
+
+    Otherwise it is a title, even if it looks like that command, as in "servers that lie".
+    """
+    words = (commands.without_comment(line, ()) for line in lines)
+    first = next(words)
+    if not (commands.starts_cluster(first) and _is_command(first)):
+        return False
+    return not commands.starts_cluster(next(filter(_is_command, words), ""))
+
+
+def _server_names(lines: Sequence[str]) -> set[str]:
+    """Return the names of all servers that the script's commands start or add."""
+    steps = [commands.without_comment(line, ()).split() for line in lines if _kind(line) == "command"]
+    started = {name for words in steps if words[:1] == ["servers"] for name in words[1:]}
+    return started | {found[1] for line in lines if (found := re.match(r"\s*add\s+(\S+)\s+at\s", line))}
 
 
 def _read_header(name: str, lines: Sequence[str]) -> tuple[dict[str, str], int]:
@@ -195,14 +215,27 @@ def _kind(line: str) -> str:
     return "command" if line[0].isspace() else "text"
 
 
-def _check_text(name: str, number: int, paragraph: Paragraph) -> None:
+def _check_text(name: str, number: int, paragraph: Paragraph, servers: Container[str]) -> None:
     """Reject unindented commands, because the lesson would pass without running them."""
     if list(paragraph.lines) == [commands.START]:  # may be a heading; the next step reports a missing `start`
         return
     only_commands = all(map(_is_command, paragraph.lines))
-    for at, line in enumerate(paragraph.lines, number):
-        if only_commands or (line.startswith(f"{EXPECT} ") and _is_command(line)):
+    for at, (previous, text) in enumerate(itertools.pairwise([".", *paragraph.lines]), number):
+        line = commands.without_comment(text, servers)
+        if only_commands or _is_meant_as_command(line, previous, servers):
             raise LessonError(f"{name}, line {at}: `{line}` is a command, so indent it")
+
+
+def _is_meant_as_command(line: str, previous: str, servers: Container[str]) -> bool:
+    """Return whether a line among prose is a command, and not a piece of a sentence.
+
+    For example, "timeout expires" names no server of the lesson, and "wait" may continue the previous line.
+    """
+    if not _is_command(line):
+        return False
+    if names := commands.servers_in(line):
+        return all(name in servers for name in names)
+    return line.startswith(f"{EXPECT} ") or previous.endswith((".", ":", "!", "?"))
 
 
 def _is_command(line: str) -> bool:

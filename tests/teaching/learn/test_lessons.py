@@ -110,6 +110,12 @@ def test_a_script_is_text_and_steps() -> None:
     ("text", "message"),
     [
         ("", "line 1: the first line must be the title"),
+        ("    servers a\n    timeout a\n", "line 1: the first line must be the title"),
+        (
+            "    servers a\n\nText.\n\n    timeout a\n    servers b\n",
+            "line 1: the first line must be the title",
+        ),
+        ("servers a  # one\n\n    timeout a\n", "line 1: the first line must be the title"),
         (
             "A title\n\nRule: A rule.\n\nText",
             "line 5: after the title, write a line that starts with `So",
@@ -129,6 +135,51 @@ def test_an_error_in_a_script_says_where_it_is_and_what_would_be_right(text: str
     with pytest.raises(LessonError) as caught:
         parse("mine", text)
     assert message in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "command"),
+    [
+        ("Now a crashes.\n{}", "crash a"),
+        ("Now a crashes\n{}\nand b leads.", "crash a"),
+        ("{}\nThe client waits.", "write x to b"),
+        ("The new server crashes.\n{}", "crash d"),
+        ("Another server joins.\n{}", "add e at a"),
+        ("Both have an entry.\n{}", "given a b term 2 log 1"),
+        ("The votes arrive:\n{}", "deliver"),
+        ("The votes arrive.\n{}", "deliver until a leads"),
+        ("Again.\n{}", "servers a b c"),
+        ("{}  # the leader", "crash a"),
+        ("{}  # at last", "expect a leads"),
+    ],
+)
+def test_a_command_without_its_indent_is_not_taken_for_prose(text: str, command: str) -> None:
+    script = f"A title\n\n    servers a b\n    add d at a\n{text}\n    wait\n"
+    number = script.partition("{}")[0].count("\n") + 1
+    with pytest.raises(LessonError, match=f"line {number}: `{command}` is a command, so indent it"):
+        parse("mine", script.format(command))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Then the election\ntimeout expires.",
+        "Then we\ncrash a.",
+        "Now we\ndisconnect the leader from a\nfollower.",
+        "The others\nwait",
+        "The\nservers do not vote\ntwice.",
+        "Two steps follow.\ntimeout expires\nfirst.",
+        "start",
+    ],
+)
+def test_prose_may_look_like_a_command(text: str) -> None:
+    lesson = parse("mine", f"A title\n\n{text}\n\n    servers a b\n")
+    assert prose(lesson) == [" ".join(text.split())]
+
+
+@pytest.mark.parametrize("title", ["servers that lie", "wait", "crash course"])
+def test_a_title_may_look_like_a_command(title: str) -> None:
+    assert parse("mine", f"{title}\n\nText.\n\n    # a comment\n    servers a b\n").title == title
 
 
 def test_an_impossible_step_fails_and_the_lesson_continues() -> None:
