@@ -7,6 +7,7 @@ Where to begin:
 * What a follower does with a conflicting entry: ``Replication.take_entries`` in ``replication.py``.
 * When a write is durable, when it is answered, and what continues while the disk hangs:
   ``rusd/member/replica/write_loop.py``.
+* The main rules in three hours, from ``Node.step`` on: "Reading the code" in ``docs/raft.md``.
 * All of Raft: begin at ``state.py``, and follow the chapters below.
 
 The cluster keeps working while a majority of its servers is up.  Once an entry is
@@ -49,7 +50,7 @@ class is a *chapter*, and extends the one before it.  Chapters 1 to 3 have figur
     1  State        "State", and what must be on disk before a response
     2  Elections    RequestVote, terms and roles (§5.1, §5.2, §5.4.1)
     3  Replication  AppendEntries and commitment (§5.3, §5.4.2); snapshots (§7)
-    4  Membership   adding and removing replicas (§6)
+    4  Membership   adding and removing replicas, one at a time (thesis 4.1)
     5  Reads        linearizable reads (§8)
     6  Transfer     handing leadership over (thesis 3.10)
     7  Extras       what the server needs besides Raft, which a student can skip

@@ -9,12 +9,14 @@ An *append* is an AppendEntries message.  The methods follow one write:
 2. A follower checks whether they fit its log, deletes conflicting entries, appends the new ones, and answers.
 3. The leader commits the entries that a majority has, and each replica applies what is committed.
 
-There are three differences from figure 2:
+There are four differences from figure 2:
 
 * The leader sends the next append without waiting for the answer to the previous one
   (pipelining, thesis 10.2.2).
 * Heartbeats have their own message type.  In figure 2 they are appends without entries.
 * After a rejection, ``nextIndex`` skips whole terms instead of one entry (the end of §5.3).
+* If ``prevLogIndex`` is below a follower's commit index, the follower neither checks nor takes the entries.
+  It answers that its log matches up to its commit index, and gets any later entries from another append.
 
 ``progress`` has ``nextIndex`` and ``matchIndex``, and ``node`` calls all these rules.  Next: ``membership``.
 """

@@ -170,6 +170,17 @@ def test_the_commands_for_what_if_run() -> None:
         assert player.run(command) or player.cluster.unreachable, command
 
 
+def test_the_reading_path_names_methods_in_the_files_that_it_links() -> None:
+    path = PAGE.read_text().partition("### A path of about three hours")[2].partition("\n#")[0]
+    assert re.findall(r"`([A-Z][\w.]+)`", path)[:2] == ["Node.step", "Ready"]
+    assert sum(map(int, re.findall(r"\((\d+) minutes\)", path))) == 180
+    classes = {each.__name__: each for each in (*Node.__mro__, Progress)}
+    for found in re.finditer(r"`([A-Z]\w+)\.(\w+)`", path):
+        owner = classes[found[1]]
+        assert inspect.isfunction(vars(owner)[found[2]])
+        assert f"(../{owner.__module__.replace('.', '/')}.py)" in path[: found.start()]
+
+
 def test_the_walks_show_what_the_nodes_do_now() -> None:
     page = walks.PAGE.read_text()
     assert walks.updated(page) == page, "run: python -m scripts.walks"
