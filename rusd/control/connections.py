@@ -8,7 +8,7 @@ second endpoint.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, unquote
@@ -44,12 +44,35 @@ def origin_of(call: Call | HttpRequest) -> Origin:
     return Origin(unquote(client), int(number) if number.isdecimal() else 0)
 
 
+class Peer(str):
+    """A client's address, which also knows the ``number`` of its connection.
+
+    The server hands this object on to each call.  Two of them are equal only for the same connection, because
+    the system gives a port to other programs: later, or at once for a connection to another member.
+    """
+
+    number = 0
+
+    def __eq__(self, other: object) -> bool:
+        return str.__eq__(self, other) is True and self.number == getattr(other, "number", self.number)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = str.__hash__
+
+
+def connection_number(peer: str) -> int:
+    """Return the number of the connection that a call's ``peer`` belongs to, or 0 if it has none."""
+    return peer.number if isinstance(peer, Peer) else 0
+
+
 class Listeners:
     """Combines several listeners into one.
 
     The combined listener has the same address as the listener ``first``.  ``is_silent`` returns whether
     output to a client is currently blocked.  ``on_connection`` is called with the client's name for each new
-    connection, and ``on_close`` when the server shuts down.
+    connection, and ``on_close`` when the server shuts down.  ``numbers`` numbers the connections.
     """
 
     def __init__(
@@ -58,6 +81,7 @@ class Listeners:
         is_silent: Callable[[str], bool],
         on_connection: Callable[[str], None],
         on_close: Callable[[], None],
+        numbers: Iterator[int],
     ) -> None:
         self.address, self.name = first.address, first.name
         self.is_closed = False
@@ -70,13 +94,14 @@ class Listeners:
         self._is_silent = is_silent
         self._on_connection = on_connection
         self._on_close = on_close
+        self._numbers = numbers
         self._listeners = {OWN: first}
         self._accepted: deque[Channel] = deque()
         self._waiting = trio.CancelScope()
 
     def sibling(self, listener: Listener) -> Listeners:
         """Wrap a listener that the server serves separately.  Its connections are listed here too."""
-        other = Listeners(listener, self._is_silent, self._on_connection, self._on_close)
+        other = Listeners(listener, self._is_silent, self._on_connection, self._on_close, self._numbers)
         other.connections, other.clients, other.opened = self.connections, self.clients, self.opened
         return other
 
@@ -111,7 +136,7 @@ class Listeners:
             return self._accepted.popleft()
         for origin, listener in self._listeners.items():
             if (channel := listener.try_accept()) is not None:
-                return self._connection(origin, channel)
+                return self._connection(origin, listener, channel)
         return None
 
     def close(self) -> None:
@@ -127,11 +152,12 @@ class Listeners:
 
     async def _accept_one(self, origin: Origin, listener: Listener) -> None:
         with suppress(OSError, trio.ClosedResourceError):  # try_accept raises them if they persist
-            self._accepted.append(self._connection(origin, await listener.accept()))
+            self._accepted.append(self._connection(origin, listener, await listener.accept()))
         self._waiting.cancel()
 
-    def _connection(self, origin: Origin, channel: Channel) -> Connection:
-        connection = Connection(origin, channel, self.connections.discard)
+    def _connection(self, origin: Origin, listener: Listener, channel: Channel) -> Connection:
+        number, port = next(self._numbers), listener.address[1]
+        connection = Connection(number, origin, port, channel, self.connections.discard)
         connection.set_silent(self._is_silent(origin.client))
         self.connections.add(connection)
         self.clients.add(origin.client)
@@ -143,12 +169,17 @@ class Listeners:
 class Connection:
     """Wraps a client's ``channel`` so that an outage can cut or silence it.
 
-    ``origin`` is the address that it arrived on.  ``on_close`` is called when the server closes it.
+    ``origin`` is the address that it arrived on, and ``port`` is the port of that address.  ``on_close`` is
+    called when the server closes it.
     """
 
-    def __init__(self, origin: Origin, channel: Channel, on_close: Callable[[Connection], None]) -> None:
+    def __init__(
+        self, number: int, origin: Origin, port: int, channel: Channel, on_close: Callable[[Connection], None]
+    ) -> None:
         self.client = origin.client
-        self.peer = f"{origin}@{channel.peer}" if origin.client else channel.peer
+        self.peer = Peer(f"{origin}@{channel.peer}" if origin.client else channel.peer)
+        self.peer.number = number
+        self.ends = channel.peer, port
         self.fileno, self.stop_receiving = channel.fileno, channel.stop_receiving
         self.wait_readable = channel.wait_readable
         self._channel = channel

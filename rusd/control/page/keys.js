@@ -43,6 +43,11 @@ function Listing({ app, prefix, revision }) {
     closed.current?.querySelector("button").focus();
     app.closedKey = null;
   }, [Boolean(query.result)]);
+  // Several clients of a library may share a connection, and then only their leases differ.
+  const queued = items.filter((item) => Number.isInteger(item.ahead));
+  const queuer = (item) => app.model.causeOf(item.key, item)?.who;
+  const sharesClient = (item) =>
+    queued.includes(item) && queued.some((other) => other !== item && folderOf(other.key) === folderOf(item.key) && queuer(other) === queuer(item));
   const folderItem = (item) => html`
     <li key=${`/${item.key}`} class="bar">
       <${Link} onClick=${() => app.showPrefix(showKey(item.key))}>
@@ -58,7 +63,7 @@ function Listing({ app, prefix, revision }) {
       </div>
       <div class="bar single">
         <code class="value">${inOrder(item.value)}</code>
-        <${Cause} app=${app} name=${item.key} change=${item} />
+        <${Cause} app=${app} name=${item.key} change=${item} suffix=${sharesClient(item) && `, lease ${item.lease.replace(/^.+(.{6})$/, "…$1")}`} />
       </div>
     </li>`;
   return html`
@@ -104,14 +109,14 @@ function LeaseTag({ app, item }) {
 }
 
 /** Who made a change.  A click selects that entry. */
-function Cause({ app, name, change, otherwise, entry = app.model.causeOf(name, change) }) {
+function Cause({ app, name, change, otherwise, suffix, entry = app.model.causeOf(name, change) }) {
   if (!entry) return otherwise && html`<span class="muted last">${otherwise}</span>`;
   const how = entry.method === "Lease/LeaseRevoke" ? "lease revoked " : entry.unsure && app.model.isProxied && "probably ";
   const ended = entry.revision === change.revision ? "its lease ended" : "probably, its lease ended";
   return html`
     <${Link} isLast onClick=${() => app.set({ selected: entry, isFollowing: false, filter: NO_FILTER })}>
       ${entry.kind === "lease" ? ended : html`
-        ${how}by <${ClientName} client=${entry.who} />`}
+        ${how}by <${ClientName} client=${entry.who} />${suffix}`}
     <//>`;
 }
 

@@ -13,8 +13,8 @@ export const writesKey = (entry, key) => entry.writes?.some((range) => contains(
 export const writtenKeys = ({ revision, unsure, writes = [], queues = [] }) =>
   revision && !unsure ? [...writes.filter(([, end]) => !end).map(([key]) => key), ...queues] : [];
 
-const idOf = ({ kind, client, peer, agent }) =>
-  ({ action: "test", lease: "etcd", effect: peer ? null : "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
+const idOf = ({ kind, client, peer, connection, agent }) =>
+  ({ action: "test", lease: "etcd", effect: peer ? null : "etcd" })[kind] ?? (client ? `=${client}` : `${connection} ${agent ?? ""}`);
 
 /** A named client, a connection, the test, or etcd itself. */
 class Client {
@@ -22,10 +22,11 @@ class Client {
   first = Infinity;
   last = 0;
   program = "";
+  hasSiblings = false; // whether its program has other connections
 
-  constructor(id, { client, peer, agent }) {
+  constructor(id, { client, peer, connection, agent }) {
     this.isBuiltIn = id === "test" || id === "etcd";
-    Object.assign(this, { id, peer: peer ?? "", agent: agent ?? "", name: this.isBuiltIn ? `(${id})` : client });
+    Object.assign(this, { id, connection, peer: peer ?? "", agent: agent ?? "", name: this.isBuiltIn ? `(${id})` : client });
     [, this.host, this.port = ""] = /^(.*?)(:\d+)?$/s.exec(this.peer);
   }
 
@@ -36,7 +37,7 @@ class Client {
   }
 
   get label() {
-    return this.name || this.program || `${this.owner} ${this.port}`;
+    return this.name || (!this.hasSiblings && this.program) || `${this.owner} ${this.port}`;
   }
 
   get isShort() {
@@ -80,7 +81,7 @@ export class Model {
 
   setPrograms(programs) {
     this.#programs = programs;
-    for (const client of this.#clients.values()) client.program ||= programs[client.peer] ?? "";
+    for (const client of this.#clients.values()) client.program ||= programs[client.connection] ?? "";
     this.#assignLanes();
   }
 
@@ -95,7 +96,7 @@ export class Model {
   /** Return the client of an entry or a watch. */
   clientOf(fields) {
     const id = idOf(fields);
-    return this.#clients.get(id) ?? Object.assign(new Client(id, fields), { program: this.#programs[fields.peer] ?? "" });
+    return this.#clients.get(id) ?? Object.assign(new Client(id, fields), { program: this.#programs[fields.connection] ?? "" });
   }
 
   /** Return whether an entry is an error, a fault, or the effect of a fault. */
@@ -164,6 +165,7 @@ export class Model {
     const clients = [...this.#clients.values()].sort((a, b) => a.isBuiltIn - b.isBuiltIn || a.first - b.first);
     this.lanes = [];
     for (const [owner, all] of Map.groupBy(clients, (client) => (client.name ? client.id : client.owner))) {
+      for (const client of all) client.hasSiblings = all.length > 1;
       const isShared = (client) => !client.name && (client.program || (all.length > MAX_LANES_PER_LIBRARY && client.isShort));
       for (const client of all.filter((each) => !isShared(each))) this.#addLane(client.id, client.label, [client]);
       const shared = all.filter(isShared);

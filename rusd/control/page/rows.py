@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from rusd.control.calls import KeyRange
+from rusd.control.connections import connection_number
 from rusd.control.describing import Style, describe_faults, describe_outcome, describe_request, quoted
 from rusd.control.entries import Entry
 from rusd.control.methods import QUEUEING, RENEWAL
@@ -60,6 +61,7 @@ def caller(entry: Entry) -> Json:
     return {
         "client": entry.client,
         "peer": entry.peer.rpartition("@")[2],
+        "connection": connection_number(entry.peer),
         "agent": (entry.agent or b"")[:100].decode(errors="replace"),
         "member": entry.member,
     }

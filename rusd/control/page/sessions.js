@@ -26,7 +26,7 @@ function List({ app, query, items = query.result?.items, children }) {
 export function Watches({ app, query }) {
   const { model } = app;
   // A program that leaks HTTP watches has a connection for each.
-  const nameOf = (watch) => JSON.stringify([watch.client || model.clientOf(watch).program || watch.peer, watch.keys]);
+  const nameOf = (watch) => JSON.stringify([watch.client || model.clientOf(watch).program || watch.connection, watch.keys]);
   const items = [...Map.groupBy(query.result?.items ?? [], nameOf).values()]
     .flatMap((group) => group.map((watch) => ({ ...watch, copies: group.reduce((sum, each) => sum + each.count, 0) })))
     .sort((a, b) => b.copies - a.copies);
@@ -56,7 +56,7 @@ export function Watches({ app, query }) {
 /** Select a watch by its keys if that hits no other connection, because its id differs in each run of a test. */
 function selectingWatch(watch, { items, total }) {
   const overlaps = (other) => contains(other.keys, watch.keys[0]) || contains(watch.keys, other.keys[0]);
-  const isAlsoHit = (other) => other.peer !== watch.peer && (!watch.client || other.client === watch.client) && overlaps(other);
+  const isAlsoHit = (other) => other.connection !== watch.connection && (!watch.client || other.client === watch.client) && overlaps(other);
   const isComplete = items.reduce((sum, each) => sum + each.count, 0) === total;
   return isComplete && !items.some(isAlsoHit) ? { ...selecting(watch.keys), client: watch.client || null } : { watch: watch.id };
 }

@@ -1,9 +1,14 @@
 """The timeline page in Chromium."""
 
+import http.client
+import json
 import os
 import re
+import socket
+import struct
 import subprocess
 import sys
+from base64 import b64encode
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -12,11 +17,11 @@ from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.control.entries import Entry
 from rusd.rpc.grpc import Code, StatusError
 from rusd.testing import Cluster, Etcd
-from tests.control.page.queries import api_of, saved_html
+from tests.control.page.queries import api_of, query, saved_html
 from tests.control.targets import JsonClient, in_loop
 from tests.support.client import Client
 from tests.support.processes import started
-from tests.support.tools import etcd_binary
+from tests.support.tools import etcd_binary, program
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
@@ -647,3 +652,72 @@ def test_another_origin_can_neither_send_commands_nor_frame_the_page(tab, server
             "src => { document.body.append(Object.assign(document.createElement('iframe'), { src })) }"
         )
         tab.evaluate(add_frame, server.timeline_url)
+
+
+only_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the programs")
+
+
+@contextmanager
+def put_from_port(server, port, key):
+    """Put a key over HTTP, and yield the client's port, which is free again after the block."""
+    connection = http.client.HTTPConnection(server.endpoint, timeout=60)
+    with socket.socket() as connection.sock:
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        connection.sock.settimeout(60)
+        connection.sock.bind(("127.0.0.1", port))
+        connection.sock.connect((server.host, server.port))
+        connection.request("POST", "/v3/kv/put", json.dumps({"key": b64encode(key).decode()}))
+        connection.getresponse().read()
+        yield connection.sock.getsockname()[1]
+
+
+@only_linux
+@pytest.mark.parametrize("named", [b"earlier", b"later"])
+def test_a_name_does_not_pass_to_another_connection_from_the_same_port(tab, server, tmp_path, named):
+    port = 0
+    for key in (b"earlier", b"later"):
+        with put_from_port(server, port, key) as port:
+            if key == named:
+                query(server, "programs")
+    open_saved(tab, server, tmp_path)
+    find(tab, ".row", f"[{os.getpid()}]", f"put {named.decode()}")
+    assert tab.locator(".row", has_text=f"HTTP :{port}").count() == 1
+
+
+@only_linux
+@pytest.mark.parametrize("kind", ["cluster"])
+def test_a_port_that_is_connected_to_two_members_is_two_clients(tab, server, tmp_path):
+    with put_from_port(server[0], 0, b"closed") as port:
+        pass
+    with put_from_port(server[1], port, b"open"):
+        open_saved(tab, server, tmp_path)
+    find(tab, ".row", f"[{os.getpid()}]", "put open")
+    find(tab, ".row", f"HTTP :{port}", "put closed")
+
+
+@only_linux
+@pytest.mark.parametrize("connections", [1, 2])
+def test_a_holder_and_a_waiter_in_one_process_have_different_names(tab, server, connections):
+    with ExitStack() as stack:
+        clients = [stack.enter_context(Client(server.endpoint)) for _ in range(connections)]
+        for lease, client in ((5, clients[0]), (6, clients[-1])):
+            client.grant(lease, 600)
+            txn = rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"lock/%d" % lease, "lease": lease}}])
+            client.ok("KV/Txn", txn)
+        tab.goto(server.timeline_url)
+        items = [find(tab, ".items li", text, f"[{os.getpid()}]") for text in ("holds", "waiting")]
+        assert len({item.locator(".link.last").inner_text() for item in items}) == 2
+
+
+@only_linux
+def test_a_script_on_node_has_its_own_name(tab, server, tmp_path):
+    (script := tmp_path / "elect.js").write_text(
+        f"require('net').connect({server.port}, '{server.host}').write("
+        "'POST /v3/lease/leases HTTP/1.1\\r\\nHost: x\\r\\nContent-Length: 2\\r\\n\\r\\n{}');"
+        "process.stdin.resume().on('end', process.exit);"
+    )
+    with started([program("node"), script], stdin=subprocess.PIPE) as process:
+        tab.goto(server.timeline_url)
+        find(tab, ".row", f"elect.js[{process.pid}]")
+        process.kill()

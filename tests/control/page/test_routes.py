@@ -303,7 +303,7 @@ def test_a_wrong_parameter_is_explained(server, parameters):
 def test_a_local_connection_is_traced_to_its_process(server, connect):
     connect().put(b"k", b"v")
     (entry,) = query(server, "entries", after=0)["entries"]
-    assert query(server, "programs")[entry["peer"]].endswith(f"[{os.getpid()}]")
+    assert query(server, "programs")[str(entry["connection"])].endswith(f"[{os.getpid()}]")
 
 
 @pytest.mark.parametrize(
