@@ -25,6 +25,7 @@ class Entry:
     * ``member``: the member's name, in a cluster
     * ``call``: the call; for an event, the request that created the watch
     * ``text``: for an action, what the test did; for an effect, what happened
+    * ``lease``: the lease that ended, or that rusd granted for a ``Lock`` or ``Campaign`` without one
     * ``is_fault``: for an action, whether it begins or ends a fault
     * ``keys``, ``revisions``: for an action that writes, its keys and the revisions that it created
     * ``error``: the error sent to the client, or the one that etcd returned after the client had left

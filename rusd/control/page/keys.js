@@ -111,7 +111,8 @@ function LeaseTag({ app, item }) {
 /** Who made a change.  A click selects that entry. */
 function Cause({ app, name, change, otherwise, suffix, entry = app.model.causeOf(name, change) }) {
   if (!entry) return otherwise && html`<span class="muted last">${otherwise}</span>`;
-  const how = entry.method === "Lease/LeaseRevoke" ? "lease revoked " : entry.unsure && app.model.isProxied && "probably ";
+  const doubt = entry.mayWrite ? "perhaps " : entry.unsure && app.model.isProxied && "probably ";
+  const how = entry.method === "Lease/LeaseRevoke" ? "lease revoked " : entry.leftQueue && !change.version ? "given up " : doubt;
   const ended = entry.revision === change.revision ? "its lease ended" : "probably, its lease ended";
   return html`
     <${Link} isLast onClick=${() => app.set({ selected: entry, isFollowing: false, filter: NO_FILTER })}>

@@ -56,7 +56,7 @@ export class Model {
   connections = 0; // how many have been seen
   #byId = new Map();
   #clients = new Map();
-  #causes = new Map(); // the entries for each revision, lock key and lease
+  #causes = new Map(); // the entries for each revision, lock key and lease, and those with an unknown outcome
   #programs = {};
 
   add(entries, summary) {
@@ -112,8 +112,21 @@ export class Model {
     return this.#about(`lease ${lease.id}`).findLast((entry) => LEASE_USES.includes(entry.method))?.who;
   }
 
-  /** Return the entry that made a change to a key, if the timeline has it. */
-  causeOf(key, { revision, version, lease }) {
+  /** Return the entry that made a change to a key, or else a write with an unknown outcome that may have made it. */
+  causeOf(key, change) {
+    const mayWrite = (entry) => entry.mayWrite.some((range) => contains(range, key));
+    return this.#knownCause(key, change) ?? this.#onlySuspect(this.#about("unknown").filter(mayWrite), change.revision);
+  }
+
+  /** Return the last of the `calls` that were made before `revision` was seen, unless several clients made them. */
+  #onlySuspect(calls, revision) {
+    if (calls.length === 0 || !revision) return undefined;
+    const seen = this.entries.find((entry) => entry.revision >= revision && !entry.queues)?.number ?? Infinity;
+    const earlier = calls.filter((entry) => entry.number < seen);
+    return new Set(earlier.map((entry) => entry.who.lane)).size === 1 ? earlier.at(-1) : undefined;
+  }
+
+  #knownCause(key, { revision, version, lease }) {
     const writes = this.#about(revision).filter((entry) => writesKey(entry, key));
     const write = writes.findLast((entry) => !entry.unsure); // revisions repeat after a backup is restored
     if (write) return write;
@@ -122,18 +135,19 @@ export class Model {
     // An unlock succeeds even if the lease's end has already deleted the key.
     if (writes[0] && !ends.some((entry) => entry.kind === "lease" && entry.number < writes[0].number)) return writes[0];
     const revocation = ends.find((entry) => entry.method === "Lease/LeaseRevoke" && entry.revision === revision);
+    const end = ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied));
+    if (revocation || end?.revision === revision) return revocation ?? end;
     // The proxy notices an expiry only later.
-    return (
-      revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied))
-    );
+    return this.#onlySuspect(this.#about(`queue ${key}`).filter((entry) => entry.leftQueue), revision) ?? end;
   }
 
   #about(name) {
     return [...(this.#causes.get(name) ?? [])].sort((a, b) => a.number - b.number);
   }
 
-  #namesOf({ writes, revisions = [], queues = [], leases = [] }) {
-    return [...(writes ? revisions : []), ...queues.map((key) => `queue ${key}`), ...leases.map((id) => `lease ${id}`)];
+  #namesOf({ writes, mayWrite, revisions = [], queues = [], leases = [] }) {
+    const own = writes ? revisions : mayWrite ? ["unknown"] : [];
+    return [...own, ...queues.map((key) => `queue ${key}`), ...leases.map((id) => `lease ${id}`)];
   }
 
   #register(entry) {

@@ -14,9 +14,11 @@ from rusd.control.calls import KeyRange
 from rusd.control.connections import connection_number
 from rusd.control.describing import Style, describe_faults, describe_outcome, describe_request, quoted
 from rusd.control.entries import Entry
+from rusd.control.holds import describe_failure
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.control.page.messages import brief_value, format_message, readable_key
 from rusd.control.timeline import Timeline, implicit_lease
+from rusd.rpc.grpc import Code
 
 Json = dict[str, Any]
 
@@ -72,6 +74,8 @@ async def row(entry: Entry, values: bool) -> Json:
 
     ``writes`` are the keys that the entry has changed, and ``revisions`` are the revisions that it created.
     With ``unsure``, the call may have changed nothing, and then the revision is that of an earlier change.
+    ``mayWrite`` are the keys of a write with an unknown outcome.  With ``leftQueue``, a ``Lock`` or
+    ``Campaign`` has ended while it waited, so the server deletes its key.
     With ``moreKeys``, ``keys`` has only the first ones.
     """
     entry.parsed = entry.response
@@ -150,7 +154,7 @@ def _call_fields(entry: Entry, revision: int) -> Json:
     call = entry.call
     assert call is not None
     access, response = call.access, entry.response
-    leases = list(dict.fromkeys(access.leases))
+    leases = list(dict.fromkeys([entry.lease] if entry.lease else access.leases))
     if response is not None and not leases:
         leases = [response.ID if call == "Lease/LeaseGrant" else implicit_lease(entry)]
     fields: Json = {
@@ -163,10 +167,13 @@ def _call_fields(entry: Entry, revision: int) -> Json:
         if entry.applied or not (call.is_refused or entry.is_paused or (entry.error and entry.faults)):
             name = encode_key(call.request.name[:MAX_KEY_BYTES])
             fields["queues"] = [f"{name}/{lease}" for lease in fields["leases"]]
+            fields["leftQueue"] = entry.is_done and _has_unknown_outcome(entry)
     elif response is not None and access.writes:
         fields |= {"writes": _ranges(_written(entry, response)), "revisions": [revision]}
         is_cut_txn = call == "KV/Txn" and entry.cut_bytes > 0
         fields["unsure"] = is_cut_txn or call in ("Lock/Unlock", "Election/Resign")
+    elif access.writes and _has_unknown_outcome(entry):
+        fields["mayWrite"] = _ranges(access.writes)
     elif call.is_range and call.request.revision > 0 and entry.applied:
         fields["revision"] = call.request.revision
     if entry.error is None and entry.gave_up:
@@ -176,6 +183,22 @@ def _call_fields(entry: Entry, revision: int) -> Json:
     elif call == RENEWAL and response is not None and response.TTL <= 0:
         fields["error"] = "the lease is gone"
     return fields
+
+
+def _has_unknown_outcome(entry: Entry) -> bool:
+    """Return whether the server has begun to serve a call, which has neither succeeded nor surely failed."""
+    assert entry.call is not None
+    if entry.applied or entry.call.is_refused or not entry.call.served_number:
+        return False
+    if (error := entry.error) is None:
+        return entry.is_done or not entry.is_hindered  # a call stays unfinished if its member crashes
+    if describe_failure(error, applied=False) in entry.faults:
+        return False
+    # Lock and Election report a timeout with the code UNKNOWN.
+    return (
+        error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+        or "timed out" in error.message
+    )
 
 
 def _written(entry: Entry, response: Any) -> Iterable[KeyRange]:

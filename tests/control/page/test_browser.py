@@ -721,3 +721,49 @@ def test_a_script_on_node_has_its_own_name(tab, server, tmp_path):
         tab.goto(server.timeline_url)
         find(tab, ".row", f"elect.js[{process.pid}]")
         process.kill()
+
+
+def test_a_write_that_is_applied_after_its_timeout_has_its_writer_and_says_so(tab):
+    with Cluster(2, heartbeat_interval=50, election_timeout=500) as cluster:
+        leader, keys = cluster.leader, ("delayed", "plain")
+        with Client(cluster[leader].address_for("worker").endpoint) as client:
+            cluster.delay("KV/Put", 0.001, key="delayed")  # a call with a fault takes another path
+            cluster.kill(1 - leader)
+            calls = [client.start("KV/Put", rpc_pb2.PutRequest(key=key.encode())) for key in keys]
+            tab.goto(cluster.timeline_url)
+            assert all("timed out" in call().details for call in calls)
+        find(tab, ".row", "put delayed", "error")
+        cluster.restart(1 - leader)  # its log is shorter, so the old leader wins again
+        for key in keys:
+            find(tab, ".row", f"put {key}", "applied at revision", "but told", "timed out")
+            assert "perhaps" not in find(tab, ".items li", key, "by worker").inner_text()
+        assert tab.locator(".row.call").count() == 2
+
+
+def test_a_write_whose_member_has_crashed_is_only_suspected(tab):
+    with Cluster(1) as cluster, Client(cluster.address_for("worker").endpoint) as client:
+        cluster.put("job", "")
+        cluster.clear_calls()
+        client.get(b"job")
+        cluster.crash_at(0, "beforeAnswer")
+        assert not client.call("KV/Put", rpc_pb2.PutRequest(key=b"job")).ok
+        cluster.wait_for_crash(0)
+        cluster.restart(0)
+        tab.goto(cluster.timeline_url)
+        press(find(tab, ".panel", "job"), "job")
+        find(tab, ".panel", "Changed", "perhaps by worker", "Created", "writer not in the timeline")
+
+
+@pytest.mark.parametrize("lease", [6, 0])
+def test_the_deletion_of_a_waiters_key_names_the_call_that_gave_up(tab, server, connect, lease):
+    holder, waiter = connect("holder"), connect("waiter")
+    holder.grant(5, 600)
+    waiter.grant(6, 600)
+    holder.ok("Lock/Lock", v3lock_pb2.LockRequest(name=b"lock", lease=5))
+    request = v3lock_pb2.LockRequest(name=b"lock", lease=lease).SerializeToString()
+    call = waiter.channel.unary_unary("/v3lockpb.Lock/Lock").future(request, timeout=120)
+    tab.goto(server.timeline_url)
+    press(find(tab, ".items li", "waiting", "by waiter"), "lock")
+    find(tab, ".panel", "Created")
+    call.cancel()
+    find(tab, ".panel", "Deleted", "given up by waiter", "Created", "by waiter")
