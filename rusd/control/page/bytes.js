@@ -28,6 +28,9 @@ export const parseKey = (text) => utf8(text).replace(/\\x([0-9a-fA-F]{2})/g, (_,
 
 export const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
+/** Return a lease's id, which the page has in hex, in decimal. */
+export const inDecimal = (id) => String(id.startsWith("-") ? -BigInt(`0x${id.slice(1)}`) : BigInt(`0x${id}`));
+
 export const contains = ([start, end], key) => (end ? start <= key && (end === "\0" || key < end) : key === start);
 
 /** Return the prefix that a range selects, or null. */

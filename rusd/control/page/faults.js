@@ -1,7 +1,7 @@
 // The controls that inject faults, the active faults, and their lines for a test.
 
 import { html, useState } from "../../web/vendor/preact.js";
-import { folderOf, inBase64, selecting, showKey, showRange } from "./bytes.js";
+import { folderOf, inBase64, inDecimal, selecting, showKey, showRange } from "./bytes.js";
 import { ActionButton, Choice, inOrder } from "./parts.js";
 
 const ERRORS = ["request timed out", "no leader", "leader changed", "too many requests"];
@@ -48,7 +48,7 @@ export function CallFault({ app, entry }) {
 
 /** Return the arguments that select only this lease.  Its id is the last resort, because it differs in each run. */
 async function selectingLease(app, id, keys) {
-  const lease = String(id.startsWith("-") ? -BigInt(`0x${id.slice(1)}`) : BigInt(`0x${id}`));
+  const lease = inDecimal(id);
   const find = (given) => app.source.post("leases", inBase64(given)).catch(() => []);
   const [own] = await find({ lease });
   const choices = keys.slice(0, 3).map((key) => {

@@ -20,6 +20,12 @@ _MAX_FOLDER_BYTES = 200
 _MAX_QUEUE = 2000
 
 
+def is_queued(key: bytes, lease: str) -> bool:
+    """Return whether ``key`` is named ``NAME/LEASE``.  Node's etcd3 writes the id in decimal."""
+    _, slash, end = key.rpartition(b"/")
+    return bool(slash and lease) and end in (lease.encode(), b"%d" % int(lease, 16))
+
+
 class Queues:
     """The queues of locks and elections at ``revision``.
 
@@ -34,9 +40,9 @@ class Queues:
 
     async def count_ahead(self, key: bytes, change: Json) -> int | None:
         """Return how many keys are ahead of ``key``.  None means that it isn't queued, or that is unknown."""
-        name, slash, lease = key.rpartition(b"/")
-        if not (slash and lease and change["version"]) or lease != change["lease"].encode():
+        if not (change["version"] and is_queued(key, change["lease"])):
             return None
+        name, slash, _ = key.rpartition(b"/")
         if name not in self._queues:
             keys = KeyRange.of_prefix(name + slash)
             self._queues[name] = await self._reader.names(keys, self._revision, _MAX_QUEUE + 1)

@@ -1,6 +1,6 @@
 // The two sources of the page's data.  Both fill a Model, and respond to the queries of routes.py.
 
-import { folderOf } from "./bytes.js";
+import { folderOf, inDecimal } from "./bytes.js";
 import { writtenKeys } from "./model.js";
 
 const POLL_MS = 400;
@@ -161,7 +161,7 @@ export class SavedSource {
 
   /** The same as Queues in keys.py, for a past revision. */
   #countAhead({ key, lease, created }, revision) {
-    if (!lease || !folderOf(key) || key !== folderOf(key) + lease) return null;
+    if (!lease || !folderOf(key) || ![lease, inDecimal(lease)].includes(key.slice(folderOf(key).length))) return null;
     const { existing, isPartial } = this.#keysAt(folderOf(key), revision);
     return isPartial ? null : existing.filter((other) => other.created < created).length;
   }

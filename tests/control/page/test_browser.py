@@ -767,3 +767,16 @@ def test_the_deletion_of_a_waiters_key_names_the_call_that_gave_up(tab, server, 
     find(tab, ".panel", "Created")
     call.cancel()
     find(tab, ".panel", "Deleted", "given up by waiter", "Created", "by waiter")
+
+
+def test_an_election_whose_keys_have_decimal_lease_ids_is_marked(tab, server, connect, tmp_path):
+    for name, lease in (("first", LEASE), ("second", LEASE + 1)):
+        (client := connect(name)).grant(lease, 600)
+        put = {"key": b"election/boss/%d" % lease, "lease": lease}  # as Node's etcd3 writes it
+        client.ok("KV/Txn", rpc_pb2.TxnRequest(success=[{"request_put": put}]))
+    server.put("later", "")
+    for load in (lambda: tab.goto(server.timeline_url), lambda: open_saved(tab, server, tmp_path)):
+        load()
+        for moment in ("The latest keys", "As of revision"):
+            find(tab, ".panel", moment, "leads", "by first", "waiting, no. 1", "by second")
+            find(tab, ".row", "put later").click()
