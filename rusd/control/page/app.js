@@ -5,7 +5,7 @@ import { inBase64 } from "./bytes.js";
 import { ActiveFaults, Faults, Lines } from "./faults.js";
 import { Keys } from "./keys.js";
 import { Model } from "./model.js";
-import { ActionButton, inOrder, useQuery } from "./parts.js";
+import { ActionButton, count, inOrder, useQuery } from "./parts.js";
 import { Leases, Watches } from "./sessions.js";
 import { LiveSource, SavedSource } from "./source.js";
 import { NO_FILTER, Timeline } from "./timeline.js";
@@ -77,6 +77,9 @@ class App {
 /** Downloads the same file that a failed test saves.  The server writes it, because the live data has values. */
 function Save({ app }) {
   const values = app.savesValues ?? app.model.summary.savesValues ?? false;
+  const { entries, summary } = app.model;
+  const gone = Math.max(summary.dropped, summary.cleared);
+  const unsaved = entries.filter((entry) => entry.who && entry.kind !== "effect" && entry.number <= gone).length;
   const save = async () => {
     try {
       const href = URL.createObjectURL(await app.source.savedPage(values));
@@ -94,7 +97,15 @@ function Save({ app }) {
         <input type="checkbox" checked=${values} onChange=${(event) => app.set({ savesValues: event.target.checked })} />
         with values
       </label>
+      ${unsaved > 0 && html`
+        <span class="muted">The file will lack the ${count(unsaved, "oldest entry", "oldest entries")}, which the server no longer has.</span>`}
     </span>`;
+}
+
+/** Says what a saved file lacks. */
+function LeftOut({ saved }) {
+  const parts = [saved.lost > 0 && `the ${count(saved.lost, "oldest entry", "oldest entries")}`, !saved.hasAllKeys && "some keys"];
+  return parts.some(Boolean) && html`<span class="problem">This file lacks ${parts.filter(Boolean).join(" and ")}.</span>`;
 }
 
 function Page({ app }) {
@@ -124,6 +135,7 @@ function Page({ app }) {
         <span class="muted">
           To include them${saved.title && " and the failure's message"}, set <code>RUSD_TIMELINE_VALUES=1</code>.
         </span>`}
+      ${saved && html`<${LeftOut} saved=${saved} />`}
       ${app.canInject && html`<${Save} app=${app} />`}
       <span class="problem" role="alert">${source.problem}</span>
       ${source.hasStopped && html`<${ActionButton} onClick=${() => app.reconnect()}>Reconnect<//>`}

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
+from itertools import islice
 
 import trio
 
@@ -65,6 +66,8 @@ async def saved_page(
         yield (part := "," * bool(index) + script_json(row))
         size += _size(part)
         await trio.lowlevel.checkpoint()
+    # A lock may be held for longer than the timeline reaches back, so the keys of locks go first.
+    used = {key: used.get(key, []) for key in islice(_lock_keys(data), _MAX_ITEMS // 2)} | used
     histories: list[str] = []
     try:
         data["hasAllKeys"] = "problem" not in data and await _add_histories(
@@ -76,6 +79,11 @@ async def saved_page(
     for index, history in enumerate(histories):
         yield "," * bool(index) + history
     yield f"],{script_json(data)[1:]}{end}"
+
+
+def _lock_keys(data: Json) -> Iterator[bytes]:
+    for lease in data["leases"]["items"] if "leases" in data else ():
+        yield from (key for key in map(rows.decode_key, lease["keys"]) if keys.is_queued(key, lease["id"]))
 
 
 async def _add_histories(

@@ -780,3 +780,19 @@ def test_an_election_whose_keys_have_decimal_lease_ids_is_marked(tab, server, co
         for moment in ("The latest keys", "As of revision"):
             find(tab, ".panel", moment, "leads", "by first", "waiting, no. 1", "by second")
             find(tab, ".row", "put later").click()
+
+
+def test_a_saved_page_keeps_an_old_lock_and_says_what_it_lacks(tab, server, connect, tmp_path):
+    (client := connect("holder")).grant(5, 600)
+    client.ok("Lock/Lock", v3lock_pb2.LockRequest(name=b"lock", lease=5))
+    tab.goto(server.timeline_url)
+    find(tab, "#extent", "2 entries")
+    in_loop(server, lambda: [server.timeline.action("step") for _ in range(9992)])
+    for batch in range(8):
+        puts = [{"request_put": {"key": b"k%d-%d" % (batch, number)}} for number in range(128)]
+        client.ok("KV/Txn", rpc_pb2.TxnRequest(success=puts))
+    find(tab, "header", "The file will lack the 2 oldest entries")
+    open_saved(tab, server, tmp_path)
+    find(tab, "header", "This file lacks the 2 oldest entries and some keys")
+    tab.get_by_label("Prefix").fill("lock/")
+    find(tab, ".items li", "holds the lock")
