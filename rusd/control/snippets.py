@@ -88,6 +88,7 @@ class Language:
                 positional[each] = _VARIABLES[each.kind]
             elif each.kind in _VARIABLES:
                 receiver = _VARIABLES[each.kind]
+                values.pop(each.name, None)  # the page passes the id
             elif each.is_required:
                 positional[each] = values.pop(each.name)
             elif (value := values.pop(each.name, each.default)) is not None and each.is_leading:

@@ -2,7 +2,7 @@
 
 import { html, useState } from "../../web/vendor/preact.js";
 import { folderOf, inBase64, inDecimal, selecting, showKey, showRange } from "./bytes.js";
-import { ActionButton, Choice, inOrder } from "./parts.js";
+import { ActionButton, Choice, count, inOrder } from "./parts.js";
 
 const ERRORS = ["request timed out", "no leader", "leader changed", "too many requests"];
 const CALL_FAULTS = {
@@ -118,20 +118,22 @@ function kill(app, { number }) {
   return app.model.summary.members.length > 1 ? app.inject("kill", { member: number }) : app.inject("outage", { kind: "down" });
 }
 
-function restart(app, { number }) {
-  const { members, isDown } = app.model.summary;
-  return isDown ? app.inject("clear_faults") : app.inject("restart", members.length > 1 ? { member: number } : {});
+async function restart(app, { number }) {
+  const { members, downOutages } = app.model.summary;
+  for (const outage of downOutages) await app.inject("end_outage", { outage });
+  if (downOutages.length === 0) await app.inject("restart", members.length > 1 ? { member: number } : {});
 }
 
 export function ActiveFaults({ app }) {
-  const { faults, members, isDown } = app.model.summary;
-  const broken = isDown ? [] : members.filter((each) => each.state === "stopped" || each.state === "paused");
+  const { faults, members, downOutages, delayed } = app.model.summary;
+  const broken = downOutages?.length ? [] : members.filter((each) => each.state === "stopped" || each.state === "paused");
   const cut = members
     .filter((each) => each.isCutOff)
     .map((each) => each.name)
     .join(", ");
   const texts = [
     ...faults,
+    ...(delayed ? [count(delayed, "call is delayed", "calls are delayed")] : []),
     ...broken.map((each) => `${each.name || "the server"} is ${each.state}`),
     ...(cut ? [`cut links at ${cut}`] : []),
   ];
@@ -139,6 +141,7 @@ export function ActiveFaults({ app }) {
     for (const { number } of broken.filter((each) => each.state === "paused")) await app.inject("resume", { member: number });
     if (faults.length) await app.inject("clear_faults");
     if (cut) await app.inject("heal");
+    if (app.model.summary.delayed) await app.inject("end_delay", { delay: 0 }); // clear_faults lets them wait
     // The end of an outage may have restarted members, so this needs the latest summary.
     for (const member of app.model.summary.members.filter((each) => each.state === "stopped")) await restart(app, member);
   };
@@ -154,7 +157,7 @@ export function ActiveFaults({ app }) {
 
 export function Lines({ app }) {
   const lines = app.injected.map((each) => each.lines[app.language]);
-  const { lease, watch } = app.injected.at(-1)?.given ?? {};
+  const { lease, watch, outage, delay } = app.injected.at(-1)?.given ?? {};
   return html`
     <p class="problem" role="alert">${app.refusal}</p>
     ${lines.length > 0 && html`
@@ -171,5 +174,7 @@ export function Lines({ app }) {
         </div>
         ${(lease || watch) && html`
           <p class="muted">This id differs in each run. A test gets it from <code>${lease ? "leases" : "watches"}</code>.</p>`}
+        ${(outage ?? delay) !== undefined && html`
+          <p class="muted">In a test, <code>${outage ? "outage" : "delay"}</code> is the result of the call that began it.</p>`}
       </section>`}`;
 }

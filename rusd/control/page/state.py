@@ -13,6 +13,7 @@ import trio
 from rusd.control.calls import KeyRange
 from rusd.control.data import Data
 from rusd.control.faults import Faults
+from rusd.control.outages import DOWN
 from rusd.control.page.rows import MAX_KEY_BYTES, Json, caller, encode_key, encode_range
 from rusd.control.readers import Reader
 from rusd.control.status import Status
@@ -78,7 +79,8 @@ class State:
             "waiting": self.faults.describe_waiting(),
             "canRestart": self.has_power,
             "canPause": self.is_cluster,
-            "isDown": self.faults.must_stay_down,
+            "delayed": self.faults.count_delayed_calls(),
+            "downOutages": [each.id for each in self.faults.outages.values() if each.kind == DOWN],
             "members": [
                 {"number": number, "name": status.name, "state": status.state, "isCutOff": status.is_cut_off}
                 for number, (_, _, status) in enumerate(servers)

@@ -796,3 +796,25 @@ def test_a_saved_page_keeps_an_old_lock_and_says_what_it_lacks(tab, server, conn
     find(tab, "header", "This file lacks the 2 oldest entries and some keys")
     tab.get_by_label("Prefix").fill("lock/")
     find(tab, ".items li", "holds the lock")
+
+
+def test_killing_and_restarting_a_single_server_keeps_the_other_faults(tab, server, connect):
+    server.fail("KV/Put", "too many requests", times=None)
+    tab.goto(server.timeline_url)
+    press(tab, "Faults")
+    press(tab, "Kill")
+    find(tab, ".items li", "stopped")
+    press(tab, "Restart")
+    find(tab, ".items li", "running")
+    assert "too many requests" in connect().call("KV/Put", rpc_pb2.PutRequest(key=b"k")).details
+    find(tab, ".lines", 'etcd.outage("down")', "outage.end()")
+
+
+@pytest.mark.parametrize("kind", ["server", "cluster"])
+def test_clearing_faults_releases_a_call_whose_delay_is_used_up(tab, server, connect):
+    server.delay("KV/Put", 3600, times=1)
+    done = connect().start("KV/Put", rpc_pb2.PutRequest(key=b"k"), timeout=120)
+    tab.goto(server.timeline_url)
+    press(find(tab, "header", "1 call is delayed"), "Clear faults")
+    assert done().ok
+    tab.get_by_label("Active faults").wait_for(state="detached")
