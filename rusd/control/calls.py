@@ -38,7 +38,9 @@ def _quoted(text: str) -> str:
     return json.dumps(text, ensure_ascii=not text.isprintable())
 
 
-def show(data: bytes, max_bytes: int = SHOWN_BYTES, quote: Callable[[str], str] = _quoted) -> str:
+def show(
+    data: bytes, max_bytes: int = SHOWN_BYTES, quote: Callable[[str], str] = _quoted, must_quote: bool = False
+) -> str:
     """Format a key or value on one line, truncated to ``max_bytes`` and quoted if it could be misread.
 
     The default format must not change, because users' baselines for the explorer contain it.
@@ -48,7 +50,7 @@ def show(data: bytes, max_bytes: int = SHOWN_BYTES, quote: Callable[[str], str] 
     except UnicodeDecodeError:
         text = repr(data[:max_bytes])
     else:
-        if not text or not text.isprintable() or " " in text:
+        if must_quote or not text or not text.isprintable() or " " in text:
             text = quote(text)
     return text if len(data) <= max_bytes else f"{text}… ({len(data)} bytes)"
 

@@ -33,8 +33,11 @@ _VISIBLE_NON_JOINER = re.compile(
 
 
 def readable_key(key: bytes) -> str:
-    """Return a key on one line.  Its letters stay readable, even beside an invisible character."""
-    return show(key, quote=_quoted)
+    """Return a key on one line.  Its letters stay readable, even beside an invisible character.
+
+    A backslash always begins an escape, as in ``showKey`` of ``bytes.js``.
+    """
+    return show(key, quote=_quoted, must_quote=b"\\" in key)
 
 
 def _quoted(text: str) -> str:

@@ -1,7 +1,7 @@
 // The filters, the clients' lanes, the list of entries, and the selected entry.
 
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../web/vendor/preact.js";
-import { contains, parseKey } from "./bytes.js";
+import { contains, readingsOf } from "./bytes.js";
 import { CallFault } from "./faults.js";
 import { Choice, ClientName, KeyLink, Link, QueryStatus, count, inOrder, useQuery } from "./parts.js";
 
@@ -16,11 +16,11 @@ const TITLES = { event: "Watch event", lease: "Ended lease", action: "Test actio
 const KINDS = { write: "Writes", read: "Reads", event: "Watch events", lease: "Ended leases", action: "Test actions" };
 
 function matcher(model, { key: text, client, method, error }) {
-  const [key, lease] = [parseKey(text), text.replace(/^0+/, "").toLowerCase()]; // etcdctl pads lease ids
+  const [keys, lease] = [readingsOf(text), text.replace(/^0+/, "").toLowerCase()]; // etcdctl pads lease ids
   const hasKey = (entry) =>
-    entry.keys?.some((range) => range[0].includes(key) || contains(range, key)) || entry.leases?.includes(lease);
+    entry.keys?.some((range) => keys.some((key) => range[0].includes(key) || contains(range, key))) || entry.leases?.includes(lease);
   return (entry) =>
-    (!key || hasKey(entry)) &&
+    (!text || hasKey(entry)) &&
     (!client || entry.who?.id === client || entry.who?.lane.id === client) &&
     (!method || (entry.kind === "call" ? [entry.method, entry.access] : [entry.kind]).includes(method)) &&
     (!error || (error === "*" ? model.isTrouble(entry) : entry.error === error));

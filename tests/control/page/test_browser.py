@@ -262,12 +262,12 @@ def test_keys_are_readable_in_order_and_distinct(tab, server, connect):
     find(tab, ".panel", key)
     shown = tab.locator(".items .link > code").all_inner_texts()
     assert shown == [
-        r"\x5cxFF",
+        r"\\xFF",
         r"a\x20\x20b",
         "a b",
         "sp",
         r"sp\x20",
-        r"sp\xc2\xa0",
+        r"sp\u00a0",
         key,
         persian,
         r"\xff",
@@ -818,3 +818,25 @@ def test_clearing_faults_releases_a_call_whose_delay_is_used_up(tab, server, con
     press(find(tab, "header", "1 call is delayed"), "Clear faults")
     assert done().ok
     tab.get_by_label("Active faults").wait_for(state="detached")
+
+
+def test_a_key_is_spelled_alike_in_its_row_in_the_list_and_in_the_filter(tab, server, connect):
+    client = connect()
+    spellings = {
+        b"line\nbreak": r"line\nbreak",
+        rb"line\nbreak": r"line\\nbreak",
+        b"nul\0\x08\x7f": r"nul\u0000\b\u007f",
+        "zero\u200b\U000e0001".encode(): r"zero\u200b\udb40\udc01",
+        b"\xff\t\0\\": r"\xff\t\x00\\",
+    }
+    for key in spellings:
+        client.put(key, b"v")
+    tab.goto(server.timeline_url)
+    find(tab, "#extent", "5 entries")
+    find(tab, ".panel", "zero")
+    assert tab.locator(".items .link > code").all_inner_texts() == list(spellings.values())
+    for request, spelling in zip(tab.locator(".request").all_inner_texts(), spellings.values(), strict=True):
+        assert spelling in request
+        for typed in (spelling, request.split()[1]):  # without and with its quotes
+            tab.get_by_label("Filter by key").fill(typed)
+            assert tab.locator(".request").all_inner_texts() == [request]
