@@ -13,8 +13,8 @@ export const writesKey = (entry, key) => entry.writes?.some((range) => contains(
 export const writtenKeys = ({ revision, unsure, writes = [], queues = [] }) =>
   revision && !unsure ? [...writes.filter(([, end]) => !end).map(([key]) => key), ...queues] : [];
 
-const idOf = ({ kind, client, peer, agent }) =>
-  ({ action: "test", lease: "etcd", effect: peer ? null : "etcd" })[kind] ?? (client ? `=${client}` : `${peer} ${agent ?? ""}`);
+const idOf = ({ kind, client, peer, connection, agent }) =>
+  ({ action: "test", lease: "etcd", effect: peer ? null : "etcd" })[kind] ?? (client ? `=${client}` : `${connection} ${agent ?? ""}`);
 
 /** A named client, a connection, the test, or etcd itself. */
 class Client {
@@ -22,10 +22,11 @@ class Client {
   first = Infinity;
   last = 0;
   program = "";
+  hasSiblings = false; // whether its program has other connections
 
-  constructor(id, { client, peer, agent }) {
+  constructor(id, { client, peer, connection, agent }) {
     this.isBuiltIn = id === "test" || id === "etcd";
-    Object.assign(this, { id, peer: peer ?? "", agent: agent ?? "", name: this.isBuiltIn ? `(${id})` : client });
+    Object.assign(this, { id, connection, peer: peer ?? "", agent: agent ?? "", name: this.isBuiltIn ? `(${id})` : client });
     [, this.host, this.port = ""] = /^(.*?)(:\d+)?$/s.exec(this.peer);
   }
 
@@ -36,7 +37,7 @@ class Client {
   }
 
   get label() {
-    return this.name || this.program || `${this.owner} ${this.port}`;
+    return this.name || (!this.hasSiblings && this.program) || `${this.owner} ${this.port}`;
   }
 
   get isShort() {
@@ -55,7 +56,7 @@ export class Model {
   connections = 0; // how many have been seen
   #byId = new Map();
   #clients = new Map();
-  #causes = new Map(); // the entries for each revision, lock key and lease
+  #causes = new Map(); // the entries for each revision, lock key and lease, and those with an unknown outcome
   #programs = {};
 
   add(entries, summary) {
@@ -80,7 +81,7 @@ export class Model {
 
   setPrograms(programs) {
     this.#programs = programs;
-    for (const client of this.#clients.values()) client.program ||= programs[client.peer] ?? "";
+    for (const client of this.#clients.values()) client.program ||= programs[client.connection] ?? "";
     this.#assignLanes();
   }
 
@@ -95,7 +96,7 @@ export class Model {
   /** Return the client of an entry or a watch. */
   clientOf(fields) {
     const id = idOf(fields);
-    return this.#clients.get(id) ?? Object.assign(new Client(id, fields), { program: this.#programs[fields.peer] ?? "" });
+    return this.#clients.get(id) ?? Object.assign(new Client(id, fields), { program: this.#programs[fields.connection] ?? "" });
   }
 
   /** Return whether an entry is an error, a fault, or the effect of a fault. */
@@ -111,8 +112,21 @@ export class Model {
     return this.#about(`lease ${lease.id}`).findLast((entry) => LEASE_USES.includes(entry.method))?.who;
   }
 
-  /** Return the entry that made a change to a key, if the timeline has it. */
-  causeOf(key, { revision, version, lease }) {
+  /** Return the entry that made a change to a key, or else a write with an unknown outcome that may have made it. */
+  causeOf(key, change) {
+    const mayWrite = (entry) => entry.mayWrite.some((range) => contains(range, key));
+    return this.#knownCause(key, change) ?? this.#onlySuspect(this.#about("unknown").filter(mayWrite), change.revision);
+  }
+
+  /** Return the last of the `calls` that were made before `revision` was seen, unless several clients made them. */
+  #onlySuspect(calls, revision) {
+    if (calls.length === 0 || !revision) return undefined;
+    const seen = this.entries.find((entry) => entry.revision >= revision && !entry.queues)?.number ?? Infinity;
+    const earlier = calls.filter((entry) => entry.number < seen);
+    return new Set(earlier.map((entry) => entry.who.lane)).size === 1 ? earlier.at(-1) : undefined;
+  }
+
+  #knownCause(key, { revision, version, lease }) {
     const writes = this.#about(revision).filter((entry) => writesKey(entry, key));
     const write = writes.findLast((entry) => !entry.unsure); // revisions repeat after a backup is restored
     if (write) return write;
@@ -121,18 +135,19 @@ export class Model {
     // An unlock succeeds even if the lease's end has already deleted the key.
     if (writes[0] && !ends.some((entry) => entry.kind === "lease" && entry.number < writes[0].number)) return writes[0];
     const revocation = ends.find((entry) => entry.method === "Lease/LeaseRevoke" && entry.revision === revision);
+    const end = ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied));
+    if (revocation || end?.revision === revision) return revocation ?? end;
     // The proxy notices an expiry only later.
-    return (
-      revocation ?? ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied))
-    );
+    return this.#onlySuspect(this.#about(`queue ${key}`).filter((entry) => entry.leftQueue), revision) ?? end;
   }
 
   #about(name) {
     return [...(this.#causes.get(name) ?? [])].sort((a, b) => a.number - b.number);
   }
 
-  #namesOf({ writes, revisions = [], queues = [], leases = [] }) {
-    return [...(writes ? revisions : []), ...queues.map((key) => `queue ${key}`), ...leases.map((id) => `lease ${id}`)];
+  #namesOf({ writes, mayWrite, revisions = [], queues = [], leases = [] }) {
+    const own = writes ? revisions : mayWrite ? ["unknown"] : [];
+    return [...own, ...queues.map((key) => `queue ${key}`), ...leases.map((id) => `lease ${id}`)];
   }
 
   #register(entry) {
@@ -164,6 +179,7 @@ export class Model {
     const clients = [...this.#clients.values()].sort((a, b) => a.isBuiltIn - b.isBuiltIn || a.first - b.first);
     this.lanes = [];
     for (const [owner, all] of Map.groupBy(clients, (client) => (client.name ? client.id : client.owner))) {
+      for (const client of all) client.hasSiblings = all.length > 1;
       const isShared = (client) => !client.name && (client.program || (all.length > MAX_LANES_PER_LIBRARY && client.isShort));
       for (const client of all.filter((each) => !isShared(each))) this.#addLane(client.id, client.label, [client]);
       const shared = all.filter(isShared);

@@ -1,9 +1,14 @@
 """The timeline page in Chromium."""
 
+import http.client
+import json
 import os
 import re
+import socket
+import struct
 import subprocess
 import sys
+from base64 import b64encode
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -12,11 +17,11 @@ from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.control.entries import Entry
 from rusd.rpc.grpc import Code, StatusError
 from rusd.testing import Cluster, Etcd
-from tests.control.page.queries import api_of, saved_html
+from tests.control.page.queries import api_of, query, saved_html
 from tests.control.targets import JsonClient, in_loop
 from tests.support.client import Client
 from tests.support.processes import started
-from tests.support.tools import etcd_binary
+from tests.support.tools import etcd_binary, program
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
@@ -257,12 +262,12 @@ def test_keys_are_readable_in_order_and_distinct(tab, server, connect):
     find(tab, ".panel", key)
     shown = tab.locator(".items .link > code").all_inner_texts()
     assert shown == [
-        r"\x5cxFF",
+        r"\\xFF",
         r"a\x20\x20b",
         "a b",
         "sp",
         r"sp\x20",
-        r"sp\xc2\xa0",
+        r"sp\u00a0",
         key,
         persian,
         r"\xff",
@@ -647,3 +652,191 @@ def test_another_origin_can_neither_send_commands_nor_frame_the_page(tab, server
             "src => { document.body.append(Object.assign(document.createElement('iframe'), { src })) }"
         )
         tab.evaluate(add_frame, server.timeline_url)
+
+
+only_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the programs")
+
+
+@contextmanager
+def put_from_port(server, port, key):
+    """Put a key over HTTP, and yield the client's port, which is free again after the block."""
+    connection = http.client.HTTPConnection(server.endpoint, timeout=60)
+    with socket.socket() as connection.sock:
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        connection.sock.settimeout(60)
+        connection.sock.bind(("127.0.0.1", port))
+        connection.sock.connect((server.host, server.port))
+        connection.request("POST", "/v3/kv/put", json.dumps({"key": b64encode(key).decode()}))
+        connection.getresponse().read()
+        yield connection.sock.getsockname()[1]
+
+
+@only_linux
+@pytest.mark.parametrize("named", [b"earlier", b"later"])
+def test_a_name_does_not_pass_to_another_connection_from_the_same_port(tab, server, tmp_path, named):
+    port = 0
+    for key in (b"earlier", b"later"):
+        with put_from_port(server, port, key) as port:
+            if key == named:
+                query(server, "programs")
+    open_saved(tab, server, tmp_path)
+    find(tab, ".row", f"[{os.getpid()}]", f"put {named.decode()}")
+    assert tab.locator(".row", has_text=f"HTTP :{port}").count() == 1
+
+
+@only_linux
+@pytest.mark.parametrize("kind", ["cluster"])
+def test_a_port_that_is_connected_to_two_members_is_two_clients(tab, server, tmp_path):
+    with put_from_port(server[0], 0, b"closed") as port:
+        pass
+    with put_from_port(server[1], port, b"open"):
+        open_saved(tab, server, tmp_path)
+    find(tab, ".row", f"[{os.getpid()}]", "put open")
+    find(tab, ".row", f"HTTP :{port}", "put closed")
+
+
+@only_linux
+@pytest.mark.parametrize("connections", [1, 2])
+def test_a_holder_and_a_waiter_in_one_process_have_different_names(tab, server, connections):
+    with ExitStack() as stack:
+        clients = [stack.enter_context(Client(server.endpoint)) for _ in range(connections)]
+        for lease, client in ((5, clients[0]), (6, clients[-1])):
+            client.grant(lease, 600)
+            txn = rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"lock/%d" % lease, "lease": lease}}])
+            client.ok("KV/Txn", txn)
+        tab.goto(server.timeline_url)
+        items = [find(tab, ".items li", text, f"[{os.getpid()}]") for text in ("holds", "waiting")]
+        assert len({item.locator(".link.last").inner_text() for item in items}) == 2
+
+
+@only_linux
+def test_a_script_on_node_has_its_own_name(tab, server, tmp_path):
+    (script := tmp_path / "elect.js").write_text(
+        f"require('net').connect({server.port}, '{server.host}').write("
+        "'POST /v3/lease/leases HTTP/1.1\\r\\nHost: x\\r\\nContent-Length: 2\\r\\n\\r\\n{}');"
+        "process.stdin.resume().on('end', process.exit);"
+    )
+    with started([program("node"), script], stdin=subprocess.PIPE) as process:
+        tab.goto(server.timeline_url)
+        find(tab, ".row", f"elect.js[{process.pid}]")
+        process.kill()
+
+
+def test_a_write_that_is_applied_after_its_timeout_has_its_writer_and_says_so(tab):
+    with Cluster(2, heartbeat_interval=50, election_timeout=500) as cluster:
+        leader, keys = cluster.leader, ("delayed", "plain")
+        with Client(cluster[leader].address_for("worker").endpoint) as client:
+            cluster.delay("KV/Put", 0.001, key="delayed")  # a call with a fault takes another path
+            cluster.kill(1 - leader)
+            calls = [client.start("KV/Put", rpc_pb2.PutRequest(key=key.encode())) for key in keys]
+            tab.goto(cluster.timeline_url)
+            assert all("timed out" in call().details for call in calls)
+        find(tab, ".row", "put delayed", "error")
+        cluster.restart(1 - leader)  # its log is shorter, so the old leader wins again
+        for key in keys:
+            find(tab, ".row", f"put {key}", "applied at revision", "but told", "timed out")
+            assert "perhaps" not in find(tab, ".items li", key, "by worker").inner_text()
+        assert tab.locator(".row.call").count() == 2
+
+
+def test_a_write_whose_member_has_crashed_is_only_suspected(tab):
+    with Cluster(1) as cluster, Client(cluster.address_for("worker").endpoint) as client:
+        cluster.put("job", "")
+        cluster.clear_calls()
+        client.get(b"job")
+        cluster.crash_at(0, "beforeAnswer")
+        assert not client.call("KV/Put", rpc_pb2.PutRequest(key=b"job")).ok
+        cluster.wait_for_crash(0)
+        cluster.restart(0)
+        tab.goto(cluster.timeline_url)
+        press(find(tab, ".panel", "job"), "job")
+        find(tab, ".panel", "Changed", "perhaps by worker", "Created", "writer not in the timeline")
+
+
+@pytest.mark.parametrize("lease", [6, 0])
+def test_the_deletion_of_a_waiters_key_names_the_call_that_gave_up(tab, server, connect, lease):
+    holder, waiter = connect("holder"), connect("waiter")
+    holder.grant(5, 600)
+    waiter.grant(6, 600)
+    holder.ok("Lock/Lock", v3lock_pb2.LockRequest(name=b"lock", lease=5))
+    request = v3lock_pb2.LockRequest(name=b"lock", lease=lease).SerializeToString()
+    call = waiter.channel.unary_unary("/v3lockpb.Lock/Lock").future(request, timeout=120)
+    tab.goto(server.timeline_url)
+    press(find(tab, ".items li", "waiting", "by waiter"), "lock")
+    find(tab, ".panel", "Created")
+    call.cancel()
+    find(tab, ".panel", "Deleted", "given up by waiter", "Created", "by waiter")
+
+
+def test_an_election_whose_keys_have_decimal_lease_ids_is_marked(tab, server, connect, tmp_path):
+    for name, lease in (("first", LEASE), ("second", LEASE + 1)):
+        (client := connect(name)).grant(lease, 600)
+        put = {"key": b"election/boss/%d" % lease, "lease": lease}  # as Node's etcd3 writes it
+        client.ok("KV/Txn", rpc_pb2.TxnRequest(success=[{"request_put": put}]))
+    server.put("later", "")
+    for load in (lambda: tab.goto(server.timeline_url), lambda: open_saved(tab, server, tmp_path)):
+        load()
+        for moment in ("The latest keys", "As of revision"):
+            find(tab, ".panel", moment, "leads", "by first", "waiting, no. 1", "by second")
+            find(tab, ".row", "put later").click()
+
+
+def test_a_saved_page_keeps_an_old_lock_and_says_what_it_lacks(tab, server, connect, tmp_path):
+    (client := connect("holder")).grant(5, 600)
+    client.ok("Lock/Lock", v3lock_pb2.LockRequest(name=b"lock", lease=5))
+    tab.goto(server.timeline_url)
+    find(tab, "#extent", "2 entries")
+    in_loop(server, lambda: [server.timeline.action("step") for _ in range(9992)])
+    for batch in range(8):
+        puts = [{"request_put": {"key": b"k%d-%d" % (batch, number)}} for number in range(128)]
+        client.ok("KV/Txn", rpc_pb2.TxnRequest(success=puts))
+    find(tab, "header", "The file will lack the 2 oldest entries")
+    open_saved(tab, server, tmp_path)
+    find(tab, "header", "This file lacks the 2 oldest entries and some keys")
+    tab.get_by_label("Prefix").fill("lock/")
+    find(tab, ".items li", "holds the lock")
+
+
+def test_killing_and_restarting_a_single_server_keeps_the_other_faults(tab, server, connect):
+    server.fail("KV/Put", "too many requests", times=None)
+    tab.goto(server.timeline_url)
+    press(tab, "Faults")
+    press(tab, "Kill")
+    find(tab, ".items li", "stopped")
+    press(tab, "Restart")
+    find(tab, ".items li", "running")
+    assert "too many requests" in connect().call("KV/Put", rpc_pb2.PutRequest(key=b"k")).details
+    find(tab, ".lines", 'etcd.outage("down")', "outage.end()")
+
+
+@pytest.mark.parametrize("kind", ["server", "cluster"])
+def test_clearing_faults_releases_a_call_whose_delay_is_used_up(tab, server, connect):
+    server.delay("KV/Put", 3600, times=1)
+    done = connect().start("KV/Put", rpc_pb2.PutRequest(key=b"k"), timeout=120)
+    tab.goto(server.timeline_url)
+    press(find(tab, "header", "1 call is delayed"), "Clear faults")
+    assert done().ok
+    tab.get_by_label("Active faults").wait_for(state="detached")
+
+
+def test_a_key_is_spelled_alike_in_its_row_in_the_list_and_in_the_filter(tab, server, connect):
+    client = connect()
+    spellings = {
+        b"line\nbreak": r"line\nbreak",
+        rb"line\nbreak": r"line\\nbreak",
+        b"nul\0\x08\x7f": r"nul\u0000\b\u007f",
+        "zero\u200b\U000e0001".encode(): r"zero\u200b\udb40\udc01",
+        b"\xff\t\0\\": r"\xff\t\x00\\",
+    }
+    for key in spellings:
+        client.put(key, b"v")
+    tab.goto(server.timeline_url)
+    find(tab, "#extent", "5 entries")
+    find(tab, ".panel", "zero")
+    assert tab.locator(".items .link > code").all_inner_texts() == list(spellings.values())
+    for request, spelling in zip(tab.locator(".request").all_inner_texts(), spellings.values(), strict=True):
+        assert spelling in request
+        for typed in (spelling, request.split()[1]):  # without and with its quotes
+            tab.get_by_label("Filter by key").fill(typed)
+            assert tab.locator(".request").all_inner_texts() == [request]
