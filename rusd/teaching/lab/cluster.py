@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import permutations
@@ -13,11 +14,13 @@ from trio.testing import wait_all_tasks_blocked
 
 from etcdpb import rpc_pb2
 from rusd.base.groups import leaves
+from rusd.base.words import counted, listed
 from rusd.environment import Environment
 from rusd.environment.memory_network import MemoryTransport
 from rusd.member.replica import ReplicaError
-from rusd.raft import Entry, MessageType, Node, Role
+from rusd.raft import Entry, InvariantViolation, MessageType, Node, Role
 from rusd.raft import Message as RaftMessage
+from rusd.server.lifecycle import RemovedError
 from rusd.store.mvcc import CompactedError
 from rusd.store.state import RequestKind
 from rusd.teaching.events.feed import Feed
@@ -102,7 +105,7 @@ class Lab:
         self._refusals: dict[str, str] = {}  # see LabHooks
         self._restarting = False
         self._cluster_number = 1
-        self._changed = trio.Event()  # set when a member serves clients
+        self._changed = trio.Event()  # wakes _wait_until_served()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -128,7 +131,7 @@ class Lab:
         return {
             "format": 1,
             "source": "lab",
-            "title": f"A cluster of {len(self.members)} members",
+            "title": f"A cluster of {counted(len(self.members), 'member')}",
             "unit": "ms",
             "cluster": self._cluster_number,
             "members": [
@@ -231,7 +234,7 @@ class Lab:
             with trio.move_on_after(RESPONSE_WAIT_SECONDS):
                 await leader.replica.leadership.transfer(successor.raft_id)
         except ReplicaError as error:
-            raise ValueError(f"{successor.name} did not become leader: {error}") from error
+            raise ValueError(f"{successor.name} did not become leader: {self._reason(error)}") from error
 
     # -- commands: links ------------------------------------------------------------------------
 
@@ -300,7 +303,7 @@ class Lab:
         if number is not None and (member is None or member.number != number):
             raise ValueError(f"{self._member(number).name} is not serving clients")
         if member is None:
-            raise ValueError("no member is serving clients")
+            raise ValueError(f"no member is serving clients: {self._obstacle() or 'they are still starting'}")
         assert self._nursery is not None
         call = ClientCall(self._environment, member, method, request)
         self._respond(tag, member)
@@ -524,6 +527,26 @@ class Lab:
         self._checked[node.id] = now
         for problem in self._history.news(node, before[2] if before else 0):
             self._warn(problem, self._number(node.id))
+        if problem := self._missing_entry(node):
+            self._warn(problem, self._number(node.id))
+            self._serving()
+
+    def _missing_entry(self, node: Node) -> str:
+        """Describe a leader that has not appended its blank entry.  Return "" for any other node."""
+        if node.role is not Role.LEADER or node.log.last_term == node.term:
+            return ""
+        return (
+            f"{self._name(node.id)} leads term {node.term} without an entry from that term,"
+            " and a member serves clients only after it has applied one"
+        )
+
+    def _obstacle(self) -> str:
+        """Return why starting members can't begin to serve clients, or "" if the lab knows of no reason."""
+        stopped = [member.name for member in self.members if not member.is_running]
+        if 2 * len(stopped) >= len(self.members):
+            return f"{listed(stopped)} stopped"
+        leader = self._leader()
+        return self._missing_entry(leader.node) if leader and leader.node else ""
 
     def _warn(self, problem: str, member: int) -> None:
         """Report a safety violation, unless it was already reported."""
@@ -537,8 +560,23 @@ class Lab:
         self._network.leave(member.raft_id)
         self._recorder.stopped(member.raft_id)
         self._calls.stopped(member)
-        if (failure := member.failure) is not None:
-            self._note(f"{member.name} stopped: {_reason(failure)}", "wrong", member=member.number)
+        self._serving()
+        if member.failure is None:
+            return
+        failure = leaves(member.failure)[0]
+        if isinstance(failure, RemovedError):
+            self._note("has been removed from the cluster, so it can't run", "aside", member=member.number)
+        else:
+            self._note_violation(f"{member.name} stopped: {self._reason(failure)}", member=member.number)
+
+    def _reason(self, error: BaseException) -> str:
+        """Return a server's error message for the page, with members' names instead of their ids."""
+        text = str(error) or type(error).__name__
+        if isinstance(error, InvariantViolation):
+            text = text.partition("; ")[0]  # the rest is advice for operators, about a disk that has failed
+        for member in self.members:
+            text = re.sub(rf"\b(member |replica )?{member.raft_id:x}\b", member.name, text)
+        return text
 
     def _leader(self) -> Member | None:
         """Return the leader with the highest term."""
@@ -559,8 +597,10 @@ class Lab:
                     await leader.replica.propose_and_wait(RequestKind.COMPACT, request)
 
     async def _wait_until_served(self) -> None:
-        """Wait until a majority of the members are serving clients."""
+        """Wait until a majority of the members are serving clients, or until that is impossible."""
         while sum(member.server is not None for member in self.members) <= len(self.members) // 2:
+            if self._obstacle():
+                return
             await self._changed.wait()
 
     def _number(self, raft_id: int) -> int:
@@ -573,11 +613,6 @@ class Lab:
 
     def _describe_entry(self, entry: Entry) -> tuple[str, str]:
         return describe_entry(entry, self._name)
-
-
-def _reason(failure: BaseException) -> str:
-    first = leaves(failure)[0]
-    return str(first) or type(first).__name__
 
 
 def _rule_names() -> dict[str, str]:

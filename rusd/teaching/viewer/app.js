@@ -10,12 +10,12 @@ import { keepingFocus, listenToKeys } from "./keyboard.js";
 import { Keys } from "./keys.js";
 import { Lab } from "./live.js";
 import { Logs } from "./logs.js";
-import { leaders, nameOf } from "./model.js";
+import { leaders } from "./model.js";
 import { Player } from "./player.js";
 import { Timeline } from "./timeline.js";
 import { Trace } from "./trace.js";
 import { html, render } from "../../web/vendor/preact.js";
-import { MAIN, MESSAGES, legible } from "./words.js";
+import { MAIN, MESSAGES, legible, subjectOf } from "./words.js";
 
 const NO_LIMIT = { maxEvents: Infinity, maxChapters: Infinity, maxLines: Infinity };
 
@@ -262,10 +262,9 @@ function Caption({ app }) {
   // In a lab, the event list scrolls too fast to read what went wrong.
   const wrong = app.lab && app.history.violations.findLast((note) => note.at <= app.player.time);
   if (wrong && wrong !== app.settings.dismissed && !(caption?.at > wrong.at)) {
-    const name = wrong.member ? nameOf(app.player.state, wrong.member) : "";
     const rule = app.history.recording.rules?.[wrong.rule];
     return html`
-      <p class="wrong" role="alert">${wrong.text.includes(name) ? "" : `${name} `}${legible(wrong.text)}</p>
+      <p class="wrong" role="alert">${[...subjectOf(app.player.state, wrong), legible(wrong.text)].join(" ")}</p>
       ${rule && html`<${Rule} app=${app} rule=${rule} />`}
       <button onClick=${() => app.set({ dismissed: wrong })}>Hide this</button>`;
   }

@@ -111,10 +111,14 @@ const sentences = {
   },
 
   note(state, event, line) {
-    const who = event.member ? [nameOf(state, event.member)] : [];
-    return [line(MAIN, who, event.text, { tone: event.level === "wrong" ? "wrong" : "note" })];
+    return [line(MAIN, subjectOf(state, event), event.text, { tone: event.level === "wrong" ? "wrong" : "note" })];
   },
 };
+
+/** The names to put before a note's text: that of its member, unless the text already has it. */
+export function subjectOf(state, { member, text }) {
+  return member && !text.split(/\W+/).includes(nameOf(state, member)) ? [nameOf(state, member)] : [];
+}
 
 /** The display name of a message type.  Recordings store a reply's type as, for example, "append answer". */
 export function typeText(type) {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -17,6 +18,7 @@ from rusd.rpc.grpc.keepalive import PingPolicy
 from rusd.rpc.net import connect
 from rusd.teaching.events.recorder import Recorder
 from rusd.teaching.events.requests import describe_entry
+from rusd.teaching.lab.client import ClientCall
 from rusd.teaching.lab.clock import LabClock
 from rusd.teaching.lab.cluster import MAX_NOTES, Lab
 from rusd.teaching.lab.network import LabNetwork
@@ -408,3 +410,59 @@ async def test_a_client_may_ping_often_because_the_labs_time_is_slow(autojump_cl
         config = lab.members[0].server.components.inputs.config
         policy = PingPolicy(config.grpc_keepalive_min_time)
         assert not any(policy.is_one_too_many(ping / 1000, open_streams=1, sent=0) for ping in range(10))
+
+
+RAW_ID = re.compile(r"[0-9a-f]{12}")
+
+
+async def test_without_each_rule_a_write_succeeds_or_a_notice_says_why_not(autojump_clock) -> None:
+    unserved = {}
+    async with running_lab() as (lab, _):
+        for choice in lab.state()["rules"]:
+            began = trio.current_time()
+            await lab.rule(choice["breaks"])
+            assert trio.current_time() - began < 5  # until then, the page can't start another cluster
+            page = Page(lab, from_start=True)
+            try:
+                assert await lab.put("a", "1") == {"answer": "revision 2"}, choice
+            except ValueError as error:
+                await page.until(lambda page=page: page.of_kind("note", level="wrong"))
+                notice = page.of_kind("note", level="wrong")[-1]
+                assert notice["rule"] == choice["rule"]
+                unserved[choice["rule"]] = re.sub(r"member\d", "M", f"{error} / {notice['text']}")
+            assert not [note for note in page.of_kind("note") if RAW_ID.search(note["text"])]
+    no_entry = (
+        "M leads term 2 without an entry from that term, and a member serves clients only after it has"
+        " applied one"
+    )
+    assert unserved == {
+        "blank-entry": f"no member is serving clients: {no_entry} / {no_entry}",
+        "delete-conflicts": "no member is serving clients: M and M stopped / M stopped: M has lost"
+        " entries: it had confirmed entry 4 to the leader M, but does not have it any more",
+    }
+
+
+async def remove(lab: Lab, leader: int, number: int) -> None:
+    """Remove a member as ``etcdctl member remove`` does."""
+    request = rpc_pb2.MemberRemoveRequest(ID=lab.members[number - 1].raft_id)
+    await trio.sleep(6)  # a member is refused as unhealthy for its first five seconds
+    call = ClientCall(simulated(), lab.members[leader - 1], "Cluster/MemberRemove", request)
+    await call.run(lambda *_: None)
+    await call.wait()
+
+
+async def test_a_removal_is_not_a_violation(autojump_clock) -> None:
+    async with running_lab() as (lab, page):
+        leader = page.leader()
+        removed = leader % 3 + 1
+        await remove(lab, leader, removed)
+        await page.until(lambda: page.of_kind("note"))
+        assert [(note["level"], note["member"]) for note in page.of_kind("note")] == [("aside", removed)]
+        with pytest.raises(ValueError, match=f"member{removed} did not become leader") as refusal:
+            await lab.move_leader(removed)
+        assert not RAW_ID.search(str(refusal.value))
+
+
+async def test_the_title_of_a_single_member_is_singular(autojump_clock) -> None:
+    async with running_lab(1) as (lab, _):
+        assert lab.header["title"] == "A cluster of 1 member"

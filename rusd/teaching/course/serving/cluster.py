@@ -100,10 +100,6 @@ class CourseLab(Lab):
     def _observe(self, node: Node) -> None:
         """Do nothing, because :meth:`changed` shows the learner's Raft instead of the server's node."""
 
-    def _ended(self, member: Member) -> None:
-        super()._ended(member)
-        self._serving()  # wakes _wait_until_served()
-
     def _describe_entry(self, entry: Entry) -> tuple[str, str]:
         return ("read", "write") if entry.data == READ else super()._describe_entry(entry)
 
