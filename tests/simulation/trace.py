@@ -53,7 +53,7 @@ class Trace:
 
     def stopped(self, host: int) -> None:
         """Record that the process of ``host`` stopped."""
-        self._recorder.stopped(host)
+        self._recorder.stopped(host, may_keep_unsynced=True)
 
     def did(self, node: Node) -> None:
         """Record the changes to a node after a step."""

@@ -2,7 +2,7 @@
 
 import { arrange } from "./geometry.js";
 import { MessageLayer } from "./messages.js";
-import { blamed, highestTerm, isCandidate, isCut, nameOf } from "./model.js";
+import { blamed, highestTerm, isCandidate, isCut, nameOf, votersOf } from "./model.js";
 import { termStyle } from "./palette.js";
 import { LEGEND, shapeOf } from "./shapes.js";
 import { html, useLayoutEffect, useRef, useState } from "../../web/vendor/preact.js";
@@ -116,7 +116,8 @@ function Member({ app, state, member, layout }) {
 /** A candidate's votes, each on the side that faces the member it came from. */
 function Votes({ state, member, layout }) {
   const here = layout.at.get(member.id);
-  return [...layout.at].map(([id, there]) => {
+  const voters = votersOf(state, member.id);
+  return [...layout.at].filter(([id]) => voters.includes(id)).map(([id, there]) => {
     const isOwn = id === member.id;
     const angle = isOwn ? -Math.PI / 2 : Math.atan2(there.y - here.y, there.x - here.x);
     const distance = layout.radius + 6;

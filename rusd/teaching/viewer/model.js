@@ -159,6 +159,11 @@ export function blamed(state) {
   return state.caption?.blames ?? {};
 }
 
+/** The ids of the members whose majority a member needs. */
+export function votersOf(state, id) {
+  return state.members.get(id)?.voters ?? [...state.members.keys()];
+}
+
 export function highestTerm(state) {
   return Math.max(0, ...[...state.members.values()].map((member) => member.term));
 }

@@ -466,3 +466,21 @@ async def test_a_removal_is_not_a_violation(autojump_clock) -> None:
 async def test_the_title_of_a_single_member_is_singular(autojump_clock) -> None:
     async with running_lab(1) as (lab, _):
         assert lab.header["title"] == "A cluster of 1 member"
+
+
+async def test_a_killed_member_is_shown_with_the_log_that_it_restarts_with(autojump_clock) -> None:
+    async with running_lab(1) as (lab, page):
+        for value, is_synced in (("1", False), ("2", True)):
+            lab.speed(0)
+            await lab.put("a", value)
+            lab.pause(1)
+            lab.speed(float(is_synced))
+            await trio.sleep(1)
+            await lab.kill(1)
+            await page.until(lambda: page.members[1]["state"] == "down")
+            shown = list(page.logs[1])
+            lab.speed(1)
+            lab.restart(1)
+            await page.until(lambda: lab.members[0].server and page.members[1]["state"] == "up")
+            assert (shown[-1][1] == f"a={value}") == is_synced
+            assert any(entry[1] == f"a={value}" for entry in page.logs[1]) == is_synced

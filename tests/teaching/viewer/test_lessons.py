@@ -79,3 +79,15 @@ def test_the_first_lesson_shows_no_word_before_its_text_uses_it(tab: Page, tmp_p
         assert not [word for word in unknown if word in page], page
     assert unknown == {"candidate", "heartbeat", "•"}
     assert "follower" in pauses[-1][1]
+
+
+def test_a_write_needs_a_majority_of_its_leaders_voters(tab: Page, tmp_path: Path) -> None:
+    file = tmp_path / "lesson.html"
+    assert main(["membership", "--page", str(file)]) == 0
+    tab.goto(file.as_uri())
+    tab.get_by_role("slider", name="Time").press("End")
+    tab.get_by_role("tab", name="Follow a write").click()
+    steps = tab.get_by_role("tabpanel").filter(has_text="b knows that it is committed")
+    assert "A majority has it on disk: b and c." in steps.inner_text()  # b doesn't know of d
+    tab.get_by_label("Which write").select_option(index=1)
+    tab.get_by_text("a majority has it on disk: 2 of 3 so far").wait_for()

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from tests.teaching.lab.test_cluster import remove
 from tests.teaching.viewer.learner import learning
 
 pytestmark = pytest.mark.full
@@ -30,3 +31,30 @@ def test_two_leaders_of_one_term_are_named_with_the_rule(learner):
     assert learner.tab.locator("#caption").get_by_role("heading").inner_text() == "One vote per term"
     learner.choose("Which events", "Main events")
     assert not re.search(r"(member\d) \1|member\d member\d and|[0-9a-f]{12}", learner.panel.inner_text())
+
+
+def test_a_write_that_has_reached_no_disk_is_lost_with_its_leader(learner):
+    leader = learner.leader()
+    learner.open("Follow a write")
+    learner.click("Stop")
+    learner.select(leader)
+    for button in ("Cut off", "write greeting=hello", "Kill"):
+        learner.click(button)
+    assert "but a message in flight has it" in learner.panel.inner_text()  # the link could still be healed
+    learner.click("Play")
+    assert "the write is lost" in learner.panel.inner_text()
+    assert learner.panel.get_by_role("heading").count() == 0  # no rule has deleted the entry
+    assert learner.tab.get_by_title("greeting=hello").count() == 0
+    learner.click("Restart")
+    assert "the write is lost" in learner.panel.inner_text()
+
+
+def test_a_removed_member_does_not_count_towards_a_majority(tab, monkeypatch):
+    with learning(tab, monkeypatch, size=4) as learner:
+        leader, (removed, killed, other) = learner.leader(), learner.followers()
+        learner.simulated.run(remove, learner.lab, int(leader[-1]), int(removed[-1]))
+        learner.simulated.run(learner.lab.kill, int(killed[-1]))
+        learner.open("Follow a write")
+        learner.write("a", "1")
+        assert f"A majority has it on disk: {leader} and {other}." in learner.panel.inner_text()
+        assert tab.get_by_role("button", name="Violation").count() == 0
