@@ -24,7 +24,7 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     Changes to a member.  ``durable`` is the last entry on its disk, and ``timeout`` an election
     timeout that starts now.  A leader's ``progress`` has ``[nextIndex, matchIndex]`` for each other member.
     ``gives_up`` is true if a candidate becomes a follower because it can no longer get a majority.
-    ``voters`` lists the voters in this member's configuration.  Until an event has it, all members are voters.
+    ``voters`` lists the voters in this member's configuration.  By default, all members are voters.
 ``log``: member, from, entries, base
     From the index ``from`` on, the log has exactly these entries.  Each one is ``[term, text, kind]``.
     A snapshot covers the entries up to ``base``.
@@ -34,7 +34,7 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     only the servers' bookkeeping entries, such as their version, and the page lists it with the heartbeats.
     A ``notable`` heartbeat is listed with the other messages instead.
 ``arrive``, ``drop``: id
-    The message arrives, or is lost.
+    The message arrives, or is lost.  A ``drop`` with ``by_user`` is a main event.
 ``links``: cut
     All links that are cut now.
 ``fault``: id, name, text, members; or id, ended

@@ -166,7 +166,7 @@ class Lab:
         killed = self._member(member)
         if not killed.is_running:
             raise ValueError(f"{killed.name} is not running")
-        self._end_fault(f"pause {member}")
+        self._end_fault(f"pause {member}", restated=True)
         self._begin_fault(f"kill {member}", "kill", f"{killed.name} is killed", [member])
         await self._machines.kill(killed)
 
@@ -179,7 +179,7 @@ class Lab:
             raise ValueError(f"a new cluster is starting, including {restarted.name}")
         self._apply_cuts()  # it may have been killed while paused, which blocks its links
         self._start(restarted)
-        self._end_fault(f"kill {member}")
+        self._end_fault(f"kill {member}", restated=True)
 
     def pause(self, member: int) -> None:
         """Pause a member, like SIGSTOP."""
@@ -189,7 +189,7 @@ class Lab:
         self._machines.set_paused(paused, True)
         self._recorder.set_state(paused.raft_id, "paused")
         self._apply_cuts()
-        self._begin_fault(f"pause {member}", "pause", f"{paused.name} is paused", [member])
+        self._begin_fault(f"pause {member}", "pause", f"{paused.name} is paused", [member], restated=True)
 
     def resume(self, member: int) -> None:
         """Resume a paused member."""
@@ -199,7 +199,7 @@ class Lab:
         self._machines.set_paused(resumed, False)
         self._recorder.set_state(resumed.raft_id, "up")
         self._apply_cuts()
-        self._end_fault(f"pause {member}")
+        self._end_fault(f"pause {member}", restated=True)
 
     def timeout(self, member: int) -> None:
         """Make a member's election timeout expire now.
@@ -434,16 +434,21 @@ class Lab:
             fields["rule"] = rule
         self._note(text, "wrong", **fields)
 
-    def _begin_fault(self, key: str, name: str, text: str, members: list[int]) -> None:
-        """Record a fault.  It replaces an earlier one with the same ``key``."""
-        self._end_fault(key)
-        self._last_fault += 1
-        self._faults[key] = self._emit("fault", id=self._last_fault, name=name, text=text, members=members)
+    def _begin_fault(self, key: str, name: str, text: str, members: list[int], **more: bool) -> None:
+        """Record a fault.  It replaces an earlier one with the same ``key``.
 
-    def _end_fault(self, key: str) -> None:
+        With ``restated=True``, the page doesn't list the event, because another one says the same.
+        """
+        self._end_fault(key, restated=True)  # a second cut doesn't end the first one
+        self._last_fault += 1
+        self._faults[key] = self._emit(
+            "fault", id=self._last_fault, name=name, text=text, members=members, **more
+        )
+
+    def _end_fault(self, key: str, **more: bool) -> None:
         fault = self._faults.pop(key, None)
         if fault is not None:
-            self._emit("fault", id=fault["id"], ended=True)
+            self._emit("fault", id=fault["id"], ended=True, **more)
 
     def _present(self) -> dict[str, Any]:
         """Return the first message for a page: the header of the recording, and the current state."""

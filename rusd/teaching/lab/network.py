@@ -121,7 +121,7 @@ class LabNetwork:
             self._snapshots.remove(message_id)
         else:
             return False
-        self._recorder.dropped(message_id)
+        self._recorder.dropped(message_id, by_user=True)
         return True
 
     def lose_all(self) -> None:

@@ -15,7 +15,7 @@ import { Player } from "./player.js";
 import { Timeline } from "./timeline.js";
 import { Trace } from "./trace.js";
 import { html, render } from "../../web/vendor/preact.js";
-import { MAIN, MESSAGES, legible, subjectOf } from "./words.js";
+import { MAIN, MESSAGES, legible, shorten, subjectOf } from "./words.js";
 
 const NO_LIMIT = { maxEvents: Infinity, maxChapters: Infinity, maxLines: Infinity };
 
@@ -38,7 +38,7 @@ class App {
 
   /** Show a recording, or a lab that has just started. */
   open(recording) {
-    this.selection = {}; // { member, event, call }
+    this.selection = {}; // { member, event, line, call }
     this.request = null; // this page's latest write or read, see controls.js
     this.omittedAt = -Infinity; // when the lab last omitted events
     this.history = new History(recording, this.lab ? {} : NO_LIMIT);
@@ -74,6 +74,7 @@ class App {
   select(selection) {
     if (selection.member) this.selection.event = undefined; // the side has room for only one
     if (selection.event) this.selection.member = undefined;
+    if (selection.member || "event" in selection) this.selection.line = undefined;
     Object.assign(this.selection, selection);
     if ("call" in selection) this.settings.tab = "trace";
     this.changed();
@@ -149,7 +150,9 @@ class App {
   /** Write ("put") or read ("get") as a client of `member`, or of the leader. */
   async ask(command, member) {
     const { key, value } = this.settings.entry;
-    const [text, body] = command === "put" ? [`write ${key}=${value}`, { key, value }] : [`read ${key}`, { key }];
+    const [text, body] = command === "put"
+      ? [`write ${shorten(key)}=${shorten(value)}`, { key, value }]
+      : [`read ${shorten(key)}`, { key }];
     const request = { text, member, writes: command === "put", tag: String(Math.random()) };
     this.request = request;
     if (request.writes) this.selection.call = undefined; // follow this write
@@ -157,10 +160,11 @@ class App {
     this.changed();
     try {
       await this.lab.send(command, { ...body, member, tag: request.tag });
+      this.problem = "";
     } catch (error) {
       Object.assign(request, { outcome: "failed", answer: error.message });
-      this.changed();
     }
+    this.changed();
   }
 
   /** Handle a batch of events from the lab. */

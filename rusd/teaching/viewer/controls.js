@@ -1,6 +1,6 @@
 // The controls that affect a live lab as a whole.
 
-import { rest } from "./keyboard.js";
+import { once, rest } from "./keyboard.js";
 import { nameOf } from "./model.js";
 import { html, useState } from "../../web/vendor/preact.js";
 
@@ -64,8 +64,8 @@ function Rules({ app }) {
           ${rules.map(({ breaks, title }) => html`<option key=${breaks} value=${breaks}>${title}</option>`)}
         </select>
       </label>
-      <button disabled=${(chosen ?? broken) === broken} title="Delete all data, and start again with this choice"
-        onClick=${() => app.command("rule", { breaks: chosen || null })}>New cluster</button>
+      <button title="Delete all data, and start again with this choice"
+        onClick=${once(() => app.command("rule", { breaks: (chosen ?? broken) || null }))}>New cluster</button>
     </div>`;
 }
 

@@ -1,6 +1,6 @@
 // The details of the selected member and message, and the actions that a live lab offers for them.
 
-import { rest } from "./keyboard.js";
+import { once, rest } from "./keyboard.js";
 import { isCut, leaders, nameOf } from "./model.js";
 import { html } from "../../web/vendor/preact.js";
 import { typeText } from "./words.js";
@@ -64,7 +64,7 @@ function Member({ app, state, member }) {
 function Actions({ app, member, state }) {
   const id = member.id;
   const others = [...state.members.values()].filter((other) => other.id !== id);
-  const act = (command, body = { member: id }) => () => app.command(command, body);
+  const act = (command, body = { member: id }) => once(() => app.command(command, body));
   const isAlone = others.every((other) => isCut(state, id, other.id));
   const { key, value } = app.settings.entry;
   const ask = (command) => (event) => {

@@ -17,6 +17,9 @@ export function Events({ app }) {
     .filter((line) => !(isParagraph(line) && line.event === player.state.caption)) // it is right above the list
     .map((line) => (isParagraph(line) ? { ...line, tone: "note paragraph" } : line));
   const lines = grouped(past, player.state.members.size).reverse();
+  // An open line stays at the end of the list when newer ones have displaced it.
+  const open = selection.line;
+  if (open?.at <= player.time && !lines.some(({ number }) => number === open.number)) lines.push(open);
   return html`
     <div class="events">
       <select aria-label="Which events" value=${String(level)}
@@ -30,7 +33,7 @@ export function Events({ app }) {
       <ol tabindex="-1">
         ${lines.map((line) => html`
           <${Line} key=${line.number} app=${app} line=${line}
-            isSelected=${selection.event === line.event} />`)}
+            isSelected=${open ? open.number === line.number : selection.event === line.event} />`)}
       </ol>
       ${latest.length > MAX_LINES ? html`<p class="muted">Earlier events are not shown.</p>`
         : history.isPartial && html`<p class="muted">Some earlier events are not shown.</p>`}
@@ -67,7 +70,7 @@ function Line({ app, line, isSelected }) {
   return html`
     <li ref=${item} class=${[tone, isSelected && "selected"].filter(Boolean).join(" ")}>
       <button class="plain" aria-expanded=${isSelected}
-        onClick=${() => app.select({ event: isSelected ? undefined : event })}>
+        onClick=${() => app.select(isSelected ? { event: undefined } : { event, line })}>
         <time>${timeText(at)}</time>
         <span>${who.length > 0 && html`<b>${who.join(" → ")}</b> `}${legible(text)}</span>
         ${known && html`<small>${isOfThesis(known.paper) && "thesis "}${known.paper?.split(",")[0] ?? "rule"}</small>`}

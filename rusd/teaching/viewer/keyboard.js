@@ -27,6 +27,11 @@ function needsKey({ key, target }) {
   return target.matches(key === " " ? "select, button, a, [role=button]" : "select, [role=tab]");
 }
 
+/** A click handler that ignores the second click of a double click, because "Pause" has become "Resume" by then. */
+export function once(action) {
+  return (event) => event.detail > 1 || action();
+}
+
 /** Focus an element that is not a control.  The keys then control time, and Tab continues from there. */
 export function rest(element) {
   element.tabIndex = -1;

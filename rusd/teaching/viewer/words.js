@@ -79,17 +79,14 @@ const sentences = {
 
   send(state, event, line) {
     const who = [nameOf(state, event.from), nameOf(state, event.to)];
-    const hasNoNews = !event.text || (event.text === event.type && !event.type.endsWith("vote"));
-    const isQuiet = QUIET_TYPES.has(event.type) || hasNoNews || event.routine;
-    const level = isQuiet && !event.notable ? ALL : MESSAGES;
-    return [line(level, who, messageText(event))];
+    return [line(levelOf(event), who, messageText(event))];
   },
 
   drop(state, event, line) {
     const message = state.messages.get(event.id);
     if (!message) return [];
     const who = [nameOf(state, message.from), nameOf(state, message.to)];
-    return [line(ALL, who, `lost: ${messageText(message)}`, { tone: "fault" })];
+    return [line(event.by_user ? MAIN : levelOf(message), who, `lost: ${messageText(message)}`, { tone: "fault" })];
   },
 
   fault(state, event, line) {
@@ -114,6 +111,12 @@ const sentences = {
     return [line(MAIN, subjectOf(state, event), event.text, { tone: event.level === "wrong" ? "wrong" : "note" })];
   },
 };
+
+/** The level at which a message is listed, and also its loss. */
+function levelOf({ type, text, routine, notable }) {
+  const hasNoNews = !text || (text === type && !type.endsWith("vote"));
+  return (QUIET_TYPES.has(type) || hasNoNews || routine) && !notable ? ALL : MESSAGES;
+}
 
 /** The names to put before a note's text: that of its member, unless the text already has it. */
 export function subjectOf(state, { member, text }) {
@@ -224,6 +227,12 @@ export function durationText(ms) {
   if (ms < 10) return `${ms.toFixed(ms < 1 ? 2 : 1)} ms`;
   if (ms < 1000) return `${Math.round(ms)} ms`;
   return `${(ms / 1000).toFixed(1)} s`;
+}
+
+/** A key or a value, shortened as in the lab's events. */
+export function shorten(text, limit = 24) {
+  const characters = [...text];
+  return characters.length > limit ? `${characters.slice(0, limit - 1).join("")}…` : text;
 }
 
 export function listed(names) {

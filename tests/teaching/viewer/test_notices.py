@@ -58,3 +58,53 @@ def test_a_removed_member_does_not_count_towards_a_majority(tab, monkeypatch):
         learner.write("a", "1")
         assert f"A majority has it on disk: {leader} and {other}." in learner.panel.inner_text()
         assert tab.get_by_role("button", name="Violation").count() == 0
+
+
+def test_an_open_rule_stays_in_view_until_it_is_closed(learner):
+    learner.write("a", "1")
+    line = learner.panel.get_by_role("button", name=re.compile("append .*a=1")).first
+    line.click()
+    learner.choose("Writes/s", "10")
+    rule = learner.panel.get_by_role("heading", name="The previous entry must match")
+    assert rule.count() == 1
+    box, events = rule.bounding_box(), learner.panel.locator("ol").bounding_box()
+    assert events["y"] <= box["y"] <= events["y"] + events["height"] - box["height"]
+    line.click()
+    rule.wait_for(state="detached")
+
+
+def test_new_cluster_keeps_the_current_choice(learner):
+    learner.choose("Without the rule", "Ask before an election")
+    for number in (2, 3):
+        assert learner.button("New cluster").is_enabled()
+        learner.click("New cluster")
+        assert (learner.lab.header["cluster"], learner.lab.state()["broken_rule"]) == (number, "SkipsPreVote")
+
+
+def test_each_action_happens_once_and_is_listed_once(learner):
+    first, second = learner.followers()
+    learner.click("Stop")
+    learner.write("a", "1")
+    learner.tab.get_by_role("list", name="In flight").get_by_text(re.compile("append .*a=1")).first.click()
+    learner.click("Drop this message")
+    assert re.search(r"lost: append \d:a=1", learner.panel.inner_text())
+    learner.select(first)
+    learner.click("Pause")
+    learner.button("Resume").dispatch_event("click", {"detail": 2})  # the rest of a double click
+    learner.wait()
+    assert learner.member(first).get_attribute("aria-label").split()[3] == "paused,"
+    learner.click("Resume")
+    learner.click("Cut off")
+    learner.select(second)
+    learner.click("Cut off")
+    events = learner.panel.inner_text()
+    assert [events.count(text) for text in ("is paused", "resumes", "ended")] == [1, 1, 0]
+
+
+def test_the_header_has_no_old_error_and_no_long_value(learner):
+    header = learner.tab.get_by_role("banner")
+    learner.tab.evaluate("rusd.command('resume', { member: 1 })")
+    learner.sees("member1 is not paused", header)
+    learner.write("a", "x" * 1000)
+    assert header.get_by_role("alert").count() == 0
+    assert learner.status.inner_text() == f"write a={'x' * 23}… at {learner.leader()}: revision 2"

@@ -34,6 +34,16 @@ test("a message that is sent twice names its receiver once", () => {
   assert.deepEqual(grouped([line, line]).map(({ who }) => who), [["a", "b"]]);
 });
 
+test("a loss is listed where its message is, or as a main event if the user has caused it", () => {
+  assert.ok(said(11, MESSAGES).includes("b → c lost: vote request for term 1"));
+  const quiet = new History(recording);
+  quiet.append([false, true].flatMap((by_user, id) => [
+    { at: 1, kind: "send", id, from: 1, to: 2, type: "heartbeat", text: "heartbeat" },
+    { at: 1, kind: "drop", id, by_user },
+  ]));
+  assert.deepEqual([MAIN, MESSAGES, ALL].map((level) => quiet.linesAt(1, level).length), [1, 1, 4]);
+});
+
 test("no line is from the future", () => {
   assert.ok(history.linesAt(30, ALL).every((line) => line.at <= 30));
 });
