@@ -580,7 +580,7 @@ class Lab:
         if isinstance(error, InvariantViolation):
             text = text.partition("; ")[0]  # the rest is advice for operators, about a disk that has failed
         for member in self.members:
-            text = re.sub(rf"\b(member |replica )?{member.raft_id:x}\b", member.name, text)
+            text = re.sub(rf"\b(member |replica |this replica, )?{member.raft_id:x}\b", member.name, text)
         return text
 
     def _leader(self) -> Member | None:
