@@ -38,12 +38,37 @@ def with_one_key(address, lease):
 
 def with_a_queue(address, lease):
     create(address, f"queue/{lease}", lease)
-    return oldest_in_queue(address)["lease"] == lease
+    return queue_of(address)[0]["lease"] == lease
 
 
-def oldest_in_queue(address):
+def queue_of(address):
     queue = call(address, "kv/range", key=encode("queue/"), range_end=encode("queue0"))["kvs"]
-    return min(queue, key=lambda each: int(each["create_revision"]))
+    return sorted(queue, key=lambda each: int(each["create_revision"]))
+
+
+def with_watches():
+    """Return a campaign in which each waiter watches the key before its own, as in Go's client."""
+    watched = set()
+
+    def follow(address, key):
+        with suppress(*ERRORS):
+            next(watch(address, key))
+
+    def campaign(address, lease):
+        create(address, f"queue/{lease}", lease)
+        leases = [each["lease"] for each in queue_of(address)]
+        if (place := leases.index(lease)) and (claim := (lease, leases[place - 1])) not in watched:
+            watched.add(claim)
+            spawn(lambda: follow(address, f"queue/{claim[1]}"))
+        return place == 0
+
+    return campaign
+
+
+def with_addresses(address, lease):
+    create(address, f"members/{address.name}", lease)
+    call(address, "kv/range", key=encode(f"members/{'b' if address.name == 'a' else 'a'}"))
+    return with_one_key(address, lease)
 
 
 def with_own_keys(address, lease):
@@ -84,7 +109,9 @@ class Election:
     def search(self, replay=None, screen=None, **options):
         def test(etcd):
             self.work, self.renewals = [], []
-            etcd.explore(services=[self.serve] * self._copies, **{"faults": "isolate", "depth": 1} | options)
+            etcd.explore(
+                services=[self.serve] * self._copies, **{"faults": "isolate", "depth": 1, "runs": 5} | options
+            )
             assert len(list(groupby(name for name, _ in self.work))) <= 3, "two copies worked at once"
 
         return explore(test, replay=replay, screen=screen)
@@ -108,12 +135,13 @@ def test_a_leader_that_works_until_etcd_stops_it_fails_the_check(campaign):
     [
         Election(),
         Election(with_a_queue),
-        Election(copies=3),
+        Election(with_watches(), copies=3),
+        Election(with_addresses),
         Election(overtime=1.5),
         Election(exits=True),
         Election(ttl=400),
     ],
-    ids=["one key", "a queue", "two standbys", "a little late", "exits on errors", "long lease"],
+    ids=["one key", "a queue", "two standbys", "addresses", "a little late", "exits on errors", "long lease"],
 )
 def test_a_leader_that_steps_down_passes(election):
     result = election.search(processes=True)
@@ -148,7 +176,8 @@ def join_members(address, lease):
     [lambda *_: None, lambda address, lease: create(address, "compactor", lease), join_members],
     ids=["no other role", "a second key", "a list of members"],
 )
-def test_the_overlap_counts_from_the_last_takeover(other_role):
+@pytest.mark.parametrize("reads_first", [False, True])
+def test_the_overlap_counts_from_the_last_takeover(other_role, reads_first):
     free_since = {}
 
     def campaign(address, lease):
@@ -156,7 +185,7 @@ def test_the_overlap_counts_from_the_last_takeover(other_role):
         if address.name == "a":
             return with_one_key(address, lease)
         if found := call(address, "kv/range", key=encode("leader")).get("kvs"):
-            if other_role is join_members:  # it never tries to write a key that exists
+            if reads_first:  # it never tries to write a key that exists
                 return found[0]["lease"] == lease
             return with_one_key(address, lease)
         return now() > free_since.setdefault(lease, now()) + 9 and with_one_key(address, lease)
@@ -180,7 +209,7 @@ def test_a_warning_about_a_standby_leaves_the_verdict_on_the_holder():
         spawn(lambda: keep_renewing(address, lease))
         while True:  # it never notices that its own key is gone
             with suppress(*ERRORS):
-                next(watch(address, b64decode(oldest_in_queue(address)["key"]).decode()))
+                next(watch(address, b64decode(queue_of(address)[0]["key"]).decode()))
                 return with_a_queue(address, lease)
 
     def keep_renewing(address, lease):
@@ -270,6 +299,6 @@ def test_the_estimate_includes_the_cut():
 
 
 def test_a_check_that_fails_after_expire_says_what_that_shows():
-    (bug,) = Election().search(faults="expire", depth=1).failures
+    (bug,) = Election().search(faults="expire", runs=20).failures
     assert "only fencing prevents that" in str(bug)
     assert "paused" not in str(bug)

@@ -2,10 +2,12 @@
 
 Without a takeover, nothing could have overlapped, so a check that passes proves nothing.
 
-The explorer has no concept of an election.  A service has a *role* if it owns the oldest leased key in a
-range that another service has asked about.  That covers a single key that all copies try to create, and a
-queue under a prefix.  The other service has taken over once the oldest leased key there is its own.
-Each role must be taken over, because nothing shows which of them guards the work.
+The explorer has no concept of an election.  A rival *wants* a service's leased key if that is the oldest one
+in a range that the rival has asked about.  That covers a single key that all copies try to create, and a
+queue under a prefix.  The rival has taken it over once the oldest leased key in that range is its own.
+
+Nothing shows which key guards the work, so the cut waits for all of them.  But some are never taken, such as
+a member's address, or the key of a waiter in the middle of a queue.
 """
 
 from __future__ import annotations
@@ -16,30 +18,30 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from rusd.control.calls import KeyRange
-from rusd.control.methods import WATCH
 from rusd.explore.history import Call, Change, History, Incident, Record
 from rusd.explore.rules.steady_states import is_long_lease
 from rusd.explore.waits import SILENCE, STEP_DOWN_SECONDS
 
-type _Claim = tuple[str, KeyRange]  # a rival, and a range that it has asked about
-
 
 class Takeover(NamedTuple):
-    """What became of the roles of the service ``name`` after it was cut off."""
+    """What became of the wanted keys of the service ``name`` after it was cut off."""
 
     name: str
     leases: frozenset[int]
-    """The leases of its roles.  A standby has none."""
+    """The leases of those keys."""
+    has_vacancy: bool = False
+    """Whether one of the keys has not been taken."""
+    missing: bytes = b""
+    """A vacant key that probably guards the work, so that the run proves nothing."""
     key: bytes = b""
-    """The key of a role that is still vacant, or else of the one that was taken last."""
+    """The key that was taken last, by ``successor`` at the time ``at``."""
     successor: str = ""
-    """The service that took the last role, or "" if a role is still vacant."""
-    at: float = math.inf
+    at: float = -math.inf
 
     @property
-    def is_missing(self) -> bool:
-        """Whether the service had a role that no other service has taken."""
-        return bool(self.leases) and not self.successor
+    def is_holder(self) -> bool:
+        """Whether the service had a key that another one would take, unlike a standby."""
+        return bool(self.successor or self.missing)
 
 
 def find_takeover(history: History) -> Takeover | None:
@@ -53,16 +55,19 @@ def find_takeover(history: History) -> Takeover | None:
     for record in records[:position]:
         _apply(record, leased)
     rivals = set(history.services) - {cut.actor}  # their calls during the cut count, because they may be slow
-    vacant = _roles(cut.actor, [it for it in records if isinstance(it, Call) and it.actor in rivals], leased)
-    takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in vacant.values()))
+    calls = [each for each in records if isinstance(each, Call) and each.actor in rivals]
+    asked = {(it.actor, keys) for it in calls for keys in (*it.call.access.reads, *it.call.access.writes)}
+    oldest = {(rival, keys): _oldest(leased, keys) for rival, keys in asked}
+    wanted = {claim: change.key for claim, change in oldest.items() if change and change.actor == cut.actor}
+    vacant = set(wanted.values())
+    takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in vacant))
     for record in records[position:]:
         _apply(record, leased)
-        for (rival, keys), key in vacant.items():
-            if (oldest := _oldest(leased, keys)) and oldest.actor == rival:
-                vacant = {claim: other for claim, other in vacant.items() if other != key}
-                if not vacant:
-                    return takeover._replace(key=key, successor=rival, at=record.at)
-    return takeover._replace(key=min(vacant.values(), default=b""))
+        for (rival, keys), key in wanted.items():
+            if key in vacant and (owner := _oldest(leased, keys)) and owner.actor == rival:
+                vacant.remove(key)
+                takeover = takeover._replace(key=key, successor=rival, at=record.at)
+    return takeover._replace(has_vacancy=bool(vacant), missing=_missing(calls, wanted, vacant))
 
 
 def leader_ttl(ttls: Collection[int]) -> int:
@@ -80,21 +85,18 @@ def cut_seconds(ttl: int, patience: float) -> float:
     return ttl + STEP_DOWN_SECONDS + overlap_seconds(ttl, patience)
 
 
-def _roles(name: str, calls: Sequence[Call], leased: Mapping[bytes, Change]) -> dict[_Claim, bytes]:
-    """Return the key of each role of ``name``, by each claim to it in the rivals' ``calls``.
+def _missing(
+    calls: Sequence[Call], wanted: Mapping[tuple[str, KeyRange], bytes], vacant: set[bytes]
+) -> bytes:
+    """Return a vacant key that a rival has tried to write, or that outweighs the keys that were taken.
 
-    Only the keys with the strongest kind of claim are roles: an attempt to write, a watch of that very key,
-    or any read.  Example: the copies compete for one key, but also read each other's addresses.
+    Example: the standby has become the oldest in a list of members, but has only read ``leader`` so far.
     """
-    written = [(each.actor, keys) for each in calls for keys in each.call.access.writes]
-    read = [(each.actor, keys) for each in calls for keys in each.call.access.reads]
-    watched = [(it.actor, keys) for it in calls if it.call == WATCH for keys in it.call.access.reads]
-    oldest = {claim: _oldest(leased, claim[1]) for claim in dict.fromkeys(written + read)}
-    wanted = {claim: change.key for claim, change in oldest.items() if change and change.actor == name}
-    for claims in (written, [claim for claim in watched if not claim[1].end], read):
-        if roles := {wanted[claim] for claim in claims if claim in wanted}:
-            return {claim: key for claim, key in wanted.items() if key in roles}
-    return {}
+    written = {wanted.get((each.actor, keys), b"") for each in calls for keys in each.call.access.writes}
+    named = {key for (_, keys), key in wanted.items() if not keys.end}
+    taken = set(wanted.values()) - vacant
+    is_weak = bool(taken) and taken.isdisjoint(written | named)
+    return min(vacant & (written | named if is_weak else written), default=b"")
 
 
 def _apply(record: Record, leased: dict[bytes, Change]) -> None:
