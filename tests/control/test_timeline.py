@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import re
+import weakref
 from typing import Any
 
 import pytest
@@ -22,6 +24,18 @@ from tests.testing.clients import Client
 def lines(text: str) -> list[str]:
     """Return the lines of a timeline without their times."""
     return [re.sub(r" +", " ", line).split(maxsplit=1)[1] for line in text.splitlines()]
+
+
+@pytest.mark.full
+def test_a_write_that_may_still_be_applied_does_not_keep_its_request() -> None:
+    with Cluster(2, heartbeat_interval=50, election_timeout=500) as cluster:
+        leader = cluster.leader
+        with Client(cluster[leader].endpoint) as client:
+            cluster.kill(1 - leader)
+            assert "timed out" in str(refusal(client.put, b"k", b"v"))
+        (entry,) = (weakref.ref(each) for each in cluster.timeline if each.kind == "call")
+        cluster.clear_calls()
+        eventually(lambda: (gc.collect(), entry())[1] is None, "the entry is freed", seconds=30)
 
 
 def test_the_timeline_shows_what_happened() -> None:

@@ -114,7 +114,8 @@ export class Model {
 
   /** Return the entry that made a change to a key, or else a write with an unknown outcome that may have made it. */
   causeOf(key, change) {
-    const mayWrite = (entry) => entry.mayWrite.some((range) => contains(range, key));
+    const mayWrite = (entry) =>
+      (change.version || entry.method !== "KV/Put") && entry.mayWrite.some((range) => contains(range, key));
     return this.#knownCause(key, change) ?? this.#onlySuspect(this.#about("unknown").filter(mayWrite), change.revision);
   }
 
@@ -138,7 +139,8 @@ export class Model {
     const end = ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied));
     if (revocation || end?.revision === revision) return revocation ?? end;
     // The proxy notices an expiry only later.
-    return this.#onlySuspect(this.#about(`queue ${key}`).filter((entry) => entry.leftQueue), revision) ?? end;
+    const waiter = this.#onlySuspect(this.#about(`queue ${key}`), revision);
+    return waiter?.leftQueue ? waiter : end;
   }
 
   #about(name) {
