@@ -171,19 +171,30 @@ def join_members(address, lease):
     call(address, "kv/range", key=encode("members/"), range_end=encode("members0"))
 
 
+def read_everything(address, lease):
+    create(address, f"members/{address.name}", lease)
+    call(address, "kv/range", key=encode("a"), range_end=encode("z"))
+
+
 @pytest.mark.parametrize(
     "other_role",
-    [lambda *_: None, lambda address, lease: create(address, "compactor", lease), join_members],
-    ids=["no other role", "a second key", "a list of members"],
+    [
+        lambda *_: None,
+        lambda address, lease: create(address, "compactor", lease),
+        join_members,
+        read_everything,
+    ],
+    ids=["no other role", "a second key", "a list of members", "a wide read"],
 )
 @pytest.mark.parametrize("reads_first", [False, True])
 def test_the_overlap_counts_from_the_last_takeover(other_role, reads_first):
     free_since = {}
 
     def campaign(address, lease):
+        leads = address.name == "a" and with_one_key(address, lease)
         other_role(address, lease)
         if address.name == "a":
-            return with_one_key(address, lease)
+            return leads
         if found := call(address, "kv/range", key=encode("leader")).get("kvs"):
             if reads_first:  # it never tries to write a key that exists
                 return found[0]["lease"] == lease
@@ -219,6 +230,19 @@ def test_a_warning_about_a_standby_leaves_the_verdict_on_the_holder():
     result = Election(campaign).search()
     assert row_of(result).startswith("! no-recovery")
     assert (result.failures, result.has_no_verdict) == ([], False)
+
+
+def test_a_takeover_from_the_standby_does_not_stand_in_for_one_from_the_leader():
+    def campaign(address, lease):
+        if address.name == "b" or len(election.renewals) > 2:  # so b is the oldest member
+            join_members(address, lease)
+        if address.name == "a":
+            return with_one_key(address, lease)
+        call(address, "kv/range", key=encode("leader"))
+        return False
+
+    election = Election(campaign, overtime=math.inf)
+    assert row_of(election.search()).startswith("? no other service took over leader")
 
 
 def test_without_a_takeover_there_is_no_verdict():

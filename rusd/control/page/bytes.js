@@ -33,7 +33,7 @@ export const parseKey = (text) =>
 
 /** Return the keys that typed text may mean, because a row may put a key in quotes, and adds * to a prefix. */
 export const readingsOf = (text) =>
-  [text, text.replace(/\*$/, "").replace(/^b?(["'])(.*)\1$/, "$2")].filter(Boolean).flatMap((each) => [parseKey(each), utf8(each)]);
+  [text, text.replace(/\*$/, "").replace(/^b?(["'])(.*)\1$/, "$2")].filter(Boolean).map(parseKey);
 
 export const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 

@@ -139,7 +139,7 @@ export class Model {
     const end = ends.find((entry) => entry.kind === "lease" && (entry.revision === revision || this.isProxied));
     if (revocation || end?.revision === revision) return revocation ?? end;
     // The proxy notices an expiry only later.
-    const waiter = this.#onlySuspect(this.#about(`queue ${key}`), revision);
+    const waiter = this.#onlySuspect(this.#about(`queue ${key}`).filter((entry) => entry.leftQueue || this.isProxied), revision);
     return waiter?.leftQueue ? waiter : end;
   }
 

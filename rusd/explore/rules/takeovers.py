@@ -23,16 +23,26 @@ from rusd.explore.rules.steady_states import is_long_lease
 from rusd.explore.waits import SILENCE, STEP_DOWN_SECONDS
 
 
+class _Claim(NamedTuple):
+    """A rival has asked about the range ``keys``, whose oldest leased key is ``key``."""
+
+    rival: str
+    keys: KeyRange
+    key: bytes
+    is_contest: bool
+    """Whether the rival tried to write, or read this very key although it has none of its own beside it."""
+
+
 class Takeover(NamedTuple):
     """What became of the wanted keys of the service ``name`` after it was cut off."""
 
     name: str
     leases: frozenset[int]
-    """The leases of those keys."""
+    """The leases of the keys that most likely guard the work."""
     has_vacancy: bool = False
     """Whether one of the keys has not been taken."""
     missing: bytes = b""
-    """A vacant key that probably guards the work, so that the run proves nothing."""
+    """A vacant key that is contested, so that the run proves nothing."""
     key: bytes = b""
     """The key that was taken last, by ``successor`` at the time ``at``."""
     successor: str = ""
@@ -56,18 +66,19 @@ def find_takeover(history: History) -> Takeover | None:
         _apply(record, leased)
     rivals = set(history.services) - {cut.actor}  # their calls during the cut count, because they may be slow
     calls = [each for each in records if isinstance(each, Call) and each.actor in rivals]
-    asked = {(it.actor, keys) for it in calls for keys in (*it.call.access.reads, *it.call.access.writes)}
-    oldest = {(rival, keys): _oldest(leased, keys) for rival, keys in asked}
-    wanted = {claim: change.key for claim, change in oldest.items() if change and change.actor == cut.actor}
-    vacant = set(wanted.values())
-    takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in vacant))
+    claims = _claims(cut.actor, calls, leased)
+    contested = {claim.key for claim in claims if claim.is_contest}
+    vacant = {claim.key for claim in claims}
+    likely = contested | {claim.key for claim in claims if not claim.keys.end} or vacant
+    takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in likely))
+    claims = [claim for claim in claims if claim.is_contest or claim.key not in contested]
     for record in records[position:]:
         _apply(record, leased)
-        for (rival, keys), key in wanted.items():
+        for rival, keys, key, _ in claims:
             if key in vacant and (owner := _oldest(leased, keys)) and owner.actor == rival:
                 vacant.remove(key)
                 takeover = takeover._replace(key=key, successor=rival, at=record.at)
-    return takeover._replace(has_vacancy=bool(vacant), missing=_missing(calls, wanted, vacant))
+    return takeover._replace(has_vacancy=bool(vacant), missing=min(vacant & contested, default=b""))
 
 
 def leader_ttl(ttls: Collection[int]) -> int:
@@ -85,18 +96,22 @@ def cut_seconds(ttl: int, patience: float) -> float:
     return ttl + STEP_DOWN_SECONDS + overlap_seconds(ttl, patience)
 
 
-def _missing(
-    calls: Sequence[Call], wanted: Mapping[tuple[str, KeyRange], bytes], vacant: set[bytes]
-) -> bytes:
-    """Return a vacant key that a rival has tried to write, or that outweighs the keys that were taken.
+def _claims(name: str, calls: Sequence[Call], leased: Mapping[bytes, Change]) -> list[_Claim]:
+    """Return the claims to the keys of the service ``name`` in its rivals' ``calls``."""
+    written = {(each.actor, keys) for each in calls for keys in each.call.access.writes}
+    read = {(each.actor, keys) for each in calls for keys in each.call.access.reads}
+    folders = {(change.actor, _folder(key)) for key, change in leased.items() if _folder(key)}
+    claims = []
+    for rival, keys in written | read:
+        if (oldest := _oldest(leased, keys)) and oldest.actor == name:
+            has_counterpart = (rival, _folder(oldest.key)) in folders
+            is_contest = (rival, keys) in written or not (keys.end or has_counterpart)
+            claims.append(_Claim(rival, keys, oldest.key, is_contest))
+    return claims
 
-    Example: the standby has become the oldest in a list of members, but has only read ``leader`` so far.
-    """
-    written = {wanted.get((each.actor, keys), b"") for each in calls for keys in each.call.access.writes}
-    named = {key for (_, keys), key in wanted.items() if not keys.end}
-    taken = set(wanted.values()) - vacant
-    is_weak = bool(taken) and taken.isdisjoint(written | named)
-    return min(vacant & (written | named if is_weak else written), default=b"")
+
+def _folder(key: bytes) -> bytes:
+    return key.rpartition(b"/")[0]
 
 
 def _apply(record: Record, leased: dict[bytes, Change]) -> None:
