@@ -105,7 +105,7 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "etcd_server_proposals_failed_total": Metric(
             COUNTER,
             "Proposals from this member that Raft refused, or that timed out before their entries were "
-            "applied here. The latter may still be applied. A request that fails when it is applied, for "
+            "applied here. The latter may still be applied. A request that is applied but fails, for "
             "example because its lease is missing, does not count.",
         ),
         "etcd_server_apply_duration_seconds": Metric(
