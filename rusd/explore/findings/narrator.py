@@ -136,10 +136,8 @@ def _lines(record: Record, history: History, style: Style) -> Iterator[Line]:
             yield _exchange(record, style)
         case Incident():
             before = f" before {describe_request(record.before, style=style)}" if record.before else ""
-            has_cut = any(each.kind.needs_takeover for each in history.faults)
-            yield Line(
-                name, record.text + before + _deletions(record), fault=record.fault, is_landmark=has_cut
-            )
+            text = record.text + before + _deletions(record)
+            yield Line(name, text, fault=record.fault, is_landmark=history.cut is not None)
         case Printed():
             yield from (Line(name, cut(text, _OUTPUT_CHARACTERS), is_output=True) for text in record.lines)
         case Wait():

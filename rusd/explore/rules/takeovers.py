@@ -56,8 +56,7 @@ class Takeover(NamedTuple):
 
 def find_takeover(history: History) -> Takeover | None:
     """Return what has happened since a fault cut off a service, or None if no fault has done that."""
-    cut = next((fault for fault in history.faults if fault.kind.needs_takeover), None)
-    if cut is None:
+    if (cut := history.cut) is None:
         return None
     records = list(takewhile(lambda it: not (isinstance(it, Incident) and it.ends_cut), history.records))
     position = next(index for index, record in enumerate(records) if record is cut)
@@ -69,7 +68,7 @@ def find_takeover(history: History) -> Takeover | None:
     claims = _claims(cut.actor, calls, leased)
     contested = {claim.key for claim in claims if claim.is_contest}
     vacant = {claim.key for claim in claims}
-    likely = contested | {claim.key for claim in claims if not claim.keys.end} or vacant
+    likely = (contested | {claim.key for claim in claims if not claim.keys.end}) or vacant
     takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in likely))
     claims = [claim for claim in claims if claim.is_contest or claim.key not in contested]
     for record in records[position:]:
