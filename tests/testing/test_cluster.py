@@ -53,7 +53,7 @@ def test_a_killed_leader_is_replaced_and_keeps_its_data_and_port(cluster: Cluste
 def test_a_member_without_its_data_is_refused(cluster: Cluster) -> None:
     with pytest.raises(rusd.StartError, match="has already been bootstrapped, but its data is lost"):
         cluster.restart(0, wiped=True)
-    put(cluster, 1, b"the others go on")
+    put(cluster, cluster.leader, b"the others go on")  # waits for an election if member 0 was the leader
 
 
 def test_a_member_that_lost_its_data_can_be_replaced() -> None:
