@@ -1,7 +1,5 @@
 """Compare rusd with etcd: both do the same work on this machine, one after the other."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The cost of access control: the same calls with a token, to a server with it enabled and one without."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 

@@ -3,8 +3,6 @@
 A server can shorten the backup by delaying the writes, so look at the write rate as well as the time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ usage: python bare_log.py FILE
 Standard input must be a connected socket, and FILE must exist.  :mod:`benchmarks.limits` runs this.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -5,8 +5,6 @@ rusd; rusd, etcd; etcd, rusd.  So if the machine slows down during the run, both
 neither is always measured second.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path

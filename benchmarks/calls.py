@@ -1,7 +1,5 @@
 """Benchmarks of single calls: rate, latency, CPU time, and how long another client has to wait."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import product
 

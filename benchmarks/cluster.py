@@ -1,7 +1,5 @@
 """Benchmarks of calls to a cluster of three members on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The code that ``python -m benchmarks`` and ``benchmarks.compare`` share: options, running and output."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Compare commits of rusd: all do the same work on this machine, one after the other."""
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import io

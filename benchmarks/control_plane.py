@@ -4,8 +4,6 @@ The programs are the real ones, from the folder in ``KUBEBUILDER_ASSETS``.  Ther
 is a thread that runs no containers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

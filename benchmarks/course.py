@@ -3,8 +3,6 @@
 usage: python -m benchmarks.course
 """
 
-from __future__ import annotations
-
 import re
 import resource
 import statistics

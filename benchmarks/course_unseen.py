@@ -6,8 +6,6 @@ A language model wrote the mistakes in course_unseen.json without seeing the gra
 grader only as long as it is not tuned on them, so don't read them if you work on it.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

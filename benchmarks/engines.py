@@ -3,8 +3,6 @@
 usage: python -m benchmarks.engines
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import statistics
 import sys

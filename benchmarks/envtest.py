@@ -1,7 +1,5 @@
 """Times a whole envtest suite: starting etcd and the API server, an operator's tests, and the shutdown."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

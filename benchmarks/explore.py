@@ -6,8 +6,6 @@ Two actors increment a counter with compare-and-swap, under the default faults. 
 that use grpcio, and the Go actors are processes that use etcd's client.  The exit status is 1 after a leak.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -5,8 +5,6 @@ each row is measured in many pairs of short runs, and only the runs within a pai
 short runs hides the cost of snapshots, so don't compare these rates with those of other parts.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator, Mapping
 

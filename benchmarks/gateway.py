@@ -1,7 +1,5 @@
 """Benchmarks of the JSON gateway over HTTP/1.1, which APISIX, Patroni and etcd3gw use instead of gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from benchmarks.bench import Bench, Part

@@ -4,8 +4,6 @@
 supports only :meth:`Generator.run`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -4,8 +4,6 @@ This client needs about as much CPU time as a server, and shares the cores with 
 server causes in the client counts too: frames, window updates and wake-ups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from benchmarks.bench import ONLY, Bench, Part, milliseconds

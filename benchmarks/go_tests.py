@@ -4,8 +4,6 @@ rusd is started by ``rusdtest``.  etcd is embedded in the test program, so ``ETC
 It is measured with its defaults, and tuned: ``TickMs = 1``, ``ElectionMs = 10`` and ``UnsafeNoFsync``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools

@@ -5,8 +5,6 @@ not.  A compaction mostly pauses: both servers wait 10 ms after every 1,000 revi
 files in the operating system's cache, so it would take longer after a reboot.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

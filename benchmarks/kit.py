@@ -3,8 +3,6 @@
 The kit records a timeline, runs all members in one thread, and keeps their files in memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

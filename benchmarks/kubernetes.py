@@ -1,7 +1,5 @@
 """A real Kubernetes control plane that scales a Deployment, and then replaces its pods."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -6,8 +6,6 @@ measured immediately before the server, because a virtual machine's speed varies
 strict: rusd is sometimes faster.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Facts about the machine and the versions, without which the results mean little."""
 
-from __future__ import annotations
-
 import datetime
 import importlib.metadata
 import os

@@ -6,8 +6,6 @@ Both keep only 5,000 entries for a member that is down, so it catches up from a 
 accepts more writes in the meantime, so look at the write rates as well as the times.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import time

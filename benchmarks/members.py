@@ -1,7 +1,5 @@
 """A cluster of three servers on this machine, which communicate over the loopback interface."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

@@ -3,8 +3,6 @@
 The memory of a million keys is measured in :mod:`benchmarks.growth`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from benchmarks.bench import ONLY, Bench, Part, megabytes, milliseconds, rate

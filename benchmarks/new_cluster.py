@@ -1,7 +1,5 @@
 """Benchmark of the start of a new cluster: the time until three members accept writes."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

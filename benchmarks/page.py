@@ -1,7 +1,5 @@
 """The timeline page in a headless Chromium, for measuring a server while a user watches it."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -4,8 +4,6 @@ All axes start at 0.  A bar is the median of all alternations, and its error bar
 the highest value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from itertools import cycle

@@ -4,8 +4,6 @@ All ratios have the same meaning: **1 or more means that the second server is as
 or better**.  For example, 2 is twice the rate, half the time or half the memory.
 """
 
-from __future__ import annotations
-
 import enum
 import statistics
 from collections.abc import Iterable, Sequence

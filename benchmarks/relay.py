@@ -3,8 +3,6 @@
 It needs no privileges, but it can't drop packets as a router with a full queue does.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The page shows for each measure the median of each server, and the ratios to the
 has the values of all alternations.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Benchmarks of starts with much data: after a bulk load, and from a backup."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

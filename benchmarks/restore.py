@@ -3,8 +3,6 @@
 usage: python -m benchmarks.restore
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 

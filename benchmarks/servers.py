@@ -1,7 +1,5 @@
 """The servers that are compared: finding, starting and stopping them, and measuring their resources."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Reads during writes, on a disk whose syncs take 10 ms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import trio

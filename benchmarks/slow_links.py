@@ -1,7 +1,5 @@
 """Benchmarks of three members on a slow network: does the cluster keep its leader and accept writes?"""
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Benchmark of the CPU time at startup.  On a busy machine, it determines how long a start takes."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import statistics

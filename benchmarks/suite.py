@@ -1,7 +1,5 @@
 """All parts of the suite, in the order in which they run."""
 
-from __future__ import annotations
-
 from benchmarks import (
     access_control,
     backup,

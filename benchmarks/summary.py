@@ -1,7 +1,5 @@
 """The parts that ``--summary`` measures, and the tables of ``docs/benchmarks.md`` that it prints."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """The cost of TLS: the same calls to one server, at a port with TLS and at a port without."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Benchmarks of watches: how fast events reach many watchers, and what idle watchers cost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from benchmarks.bench import ONLY, Bench, Part, milliseconds, rate

@@ -8,8 +8,6 @@ cases, the ``ETCD_BIN`` environment variable takes precedence.
 ``python -m chaos.etcd`` prints the folder that contains the three programs.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

@@ -8,8 +8,6 @@ Times are in seconds since the start of the run.  They all come from the monoton
 one process, so they can be compared with each other.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -4,8 +4,6 @@ A history consists almost entirely of requests, events and statuses.  :class:`Lo
 demand, a few pieces of the file at a time.  :mod:`chaos.checkers.windows` checks it the same way.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

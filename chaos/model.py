@@ -5,8 +5,6 @@ It contains only what clients can see: keys, values, revisions, versions, and wh
 rules follow etcd's API documentation.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Sequence
 

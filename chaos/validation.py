@@ -1,7 +1,5 @@
 """Check each field of a history file for ``rusd chaos check``, because the file may have been edited."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from functools import cache

@@ -1,7 +1,5 @@
 """Group similar messages, and describe the results of requests."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 

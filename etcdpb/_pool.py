@@ -12,8 +12,6 @@ extensions, which look names up in the default pool, don't find these messages
 (etcd's API uses neither).
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from google.protobuf import descriptor

@@ -5,8 +5,6 @@ implementation raises other errors too and has no limit for nesting, and the C++
 it stops before the end of the bytes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.internal import api_implementation

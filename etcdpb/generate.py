@@ -10,8 +10,6 @@ descriptor, whose format never changes, and ``_pool`` makes the classes.  So
 protoc's check for a protobuf that is at least as new as itself is removed.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 rusd runs on protobuf 3.20 to 7, so that installing it leaves the protobuf of the program under test alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from operator import attrgetter

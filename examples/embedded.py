@@ -4,8 +4,6 @@ Any etcd client can connect to the URL that this prints.  Run it with ``python
 examples/embedded.py``.
 """
 
-from __future__ import annotations
-
 import trio
 
 import rusd

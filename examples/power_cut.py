@@ -4,8 +4,6 @@ The server uses a simulated disk.  Its ``crash`` method returns the disk as it i
 it has only the data that was synced.  Run it with ``python examples/power_cut.py``.
 """
 
-from __future__ import annotations
-
 import trio
 
 import rusd

@@ -4,8 +4,6 @@ This module dispatches to the server or a subcommand, and handles ``help``, ``ve
 Imports are lazy, because importing everything takes far longer than printing a version.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """The ``rusd completion`` command.  The script is self-contained, so pressing Tab doesn't start Python."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence

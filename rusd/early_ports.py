@@ -5,8 +5,6 @@ immediately and keeps clients waiting until it is ready.  Even rusd's flag parse
 such a client takes to start.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

@@ -4,8 +4,6 @@ Clients and tools check the server's version to find out which requests it suppo
 version throughout the protocol.  Its own version appears only in human-readable output.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

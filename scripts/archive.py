@@ -11,8 +11,6 @@ It is an ordinary Python, not a frozen program like PyInstaller's, because rusd 
 ``sys.executable``, shows its own source in lessons, and runs users' files, which may import any module.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

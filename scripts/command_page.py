@@ -1,7 +1,5 @@
 """Generate the reference page for all commands and the pytest options, from their parsers."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import textwrap

@@ -6,8 +6,6 @@ usage: compiled.py          print the folder that contains the compiled build, o
 Run it with the Python of ``.venv``, because a compiled wheel works only with the Python that built it.
 """
 
-from __future__ import annotations
-
 import signal
 
 if __name__ == "__main__" and signal.getsignal(signal.SIGINT) is signal.default_int_handler:

@@ -1,7 +1,5 @@
 """Generate the reference page for the control API, from :mod:`rusd.control.commands`."""
 
-from __future__ import annotations
-
 import json
 
 from rusd.control.commands import GROUPS

@@ -7,8 +7,6 @@ requirements or the Python version change, and when the checkout is moved.  If y
 yourself, rusd is installed into it, provided that its Python works.
 """
 
-from __future__ import annotations
-
 import signal
 
 if __name__ == "__main__" and signal.getsignal(signal.SIGINT) is signal.default_int_handler:

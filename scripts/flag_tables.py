@@ -5,8 +5,6 @@ usage: python -m scripts.flag_tables
 In a hand-written page, a comment such as ``<!-- flags: old -->`` marks where one of ``TABLES`` goes.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping

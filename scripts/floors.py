@@ -3,8 +3,6 @@
 usage: floors.py REPORT
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter, defaultdict

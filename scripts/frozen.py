@@ -1,7 +1,5 @@
 """Read ``frozen.txt``, which says which names of the reference's modules and classes are public."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -6,8 +6,6 @@ The list has only phrases that are wrong in any context.  A line that must keep 
 users' files contain its text, ends with the comment ``# frozen text``.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Markdown helpers for the generated reference pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Generate the reference page for the metrics, from their definitions in ``rusd.api.metrics``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from rusd.api.metrics.definitions import HISTOGRAM, METRICS, TOPICS, Metric

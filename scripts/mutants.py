@@ -16,8 +16,6 @@ The mutant is killed if a test fails or hangs, or if it uses far more CPU time t
 may be harmless, so each has to be read.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import gc

@@ -5,8 +5,6 @@ usage: python -m scripts.pictures
 Needs Chromium on PATH, and `pip install -e '.[browser,benchmarks]'`.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

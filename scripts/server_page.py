@@ -1,7 +1,5 @@
 """Generate the reference page for the server's flags, from their definitions in ``rusd.config``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from rusd.config import FLAGS

@@ -5,8 +5,6 @@ usage: python -m scripts.timeline_picture
 Needs the same as :mod:`scripts.pictures`.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

@@ -7,8 +7,6 @@ and its action: waits, ticks, proposes, receives, syncs, misses or settles.  Thi
 replaces the lines up to the next heading with the result.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -17,8 +17,6 @@ Zensical a copy of all these files, with adjusted links:
 The build fails if a link or an anchor is wrong.
 """
 
-from __future__ import annotations
-
 import ast
 import html
 import posixpath

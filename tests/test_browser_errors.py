@@ -1,7 +1,5 @@
 """A JavaScript error fails a test of a page, even if its assertions hold."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The ``rusd`` command as a process: what it prints, what it leaves behind, and how it exits."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

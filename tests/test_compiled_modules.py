@@ -3,8 +3,6 @@
 The compiler accepts code that breaks these rules, but the compiled code then fails when it runs.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

@@ -1,7 +1,5 @@
 """Under the name ``etcd``, the server lets clients connect while it is still being imported."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The examples run, and the recipes do what they promise."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

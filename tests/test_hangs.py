@@ -1,7 +1,5 @@
 """A test that hangs fails and is named, and the other tests still run."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.installed_pytest import run_pytest

@@ -4,8 +4,6 @@ No Docker is needed: a container is the command with the variables and the worki
 ``Dockerfile``, in a network namespace of its own.  Its absolute paths are moved into a folder of the test.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

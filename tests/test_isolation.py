@@ -1,7 +1,5 @@
 """rusd's own processes inherit nothing from a user's project, and the user's programs keep all of it."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """New shell, Go and JavaScript files pass their usual linters, and the GitHub workflows pass actionlint."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

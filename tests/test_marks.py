@@ -1,7 +1,5 @@
 """Marks and the list of slow tests, which decide where a test runs."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

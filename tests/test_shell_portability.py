@@ -1,7 +1,5 @@
 """Scripts avoid what is known to fail on macOS, which has bash 3.2 as ``/bin/sh``, and BSD's tools."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

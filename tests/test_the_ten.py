@@ -4,8 +4,6 @@ Each is one test against a server process, over a client that isn't ours (grpcio
 ``RUSD_TEST_SERVER=etcd`` they run against the reference, as a check of the tests.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Run `rusd explore` on versions of libraries with a known bug, and on the versions that fix it."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

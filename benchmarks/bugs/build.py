@@ -1,7 +1,5 @@
 """Install one version of a library from its registry, and build a program with it."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

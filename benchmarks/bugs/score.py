@@ -1,7 +1,5 @@
 """The explorer's verdicts on the two versions of each pair, and the totals."""
 
-from __future__ import annotations
-
 import re
 import statistics
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ Each program in probes/ watches a key, renews a lease, and reads and writes once
 5 s.  It prints the errors that it gets.  The exit status is 1 if a library hides all timeouts of a call.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from concurrent.futures import ProcessPoolExecutor

@@ -4,8 +4,6 @@ A run stops at its first violation.  To get there sooner, the scenario that usua
 first, and the rest of a plain run only if that passes.  ``--plain`` keeps the usual order.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

@@ -3,8 +3,6 @@
 Each function imports what it changes, so that a server starts as fast as usual.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -5,8 +5,6 @@
 
 # mypy: disable-error-code="method-assign"
 
-from __future__ import annotations
-
 from typing import Any
 
 from .planting import bug

@@ -1,7 +1,5 @@
 """How a bug is described and planted.  Planting replaces methods, so it needs rusd's pure Python build."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """rusd with one planted bug: ``python -m benchmarks.chaos_bugs.server BUG FLAGS``."""
 
-from __future__ import annotations
-
 import sys
 
 from . import bugs, held_out, state

@@ -1,7 +1,5 @@
 """Bugs in the state other than keys.  Most lose a part of a snapshot, or keep what it should replace."""
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Callable
 from typing import Any

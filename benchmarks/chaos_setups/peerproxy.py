@@ -3,8 +3,6 @@
 usage: peerproxy.py FOLDER BASE_PORT MEMBERS      Member N is cut off while the file FOLDER/cutN has its id.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

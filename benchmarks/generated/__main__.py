@@ -1,7 +1,5 @@
 """Find the loads that cost rusd more CPU time than etcd, and list the worst first."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """The kinds of call that a load can make.  Each is a function from the load's data to its stages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import cycle, islice

@@ -1,7 +1,5 @@
 """The choices that make up a load, its name, and a set of loads that covers every pair of choices."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations

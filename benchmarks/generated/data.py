@@ -1,7 +1,5 @@
 """The keys of a load, and which of them each client uses."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs one load on a new server or cluster, and measures its CPU time."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

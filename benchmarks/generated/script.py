@@ -1,7 +1,5 @@
 """Scripts for the load generator: the calls of each client, and what their responses must contain."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Sequence

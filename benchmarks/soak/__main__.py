@@ -1,7 +1,5 @@
 """Kill and restart the members of a busy cluster, check that nothing is lost, and show what grows."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """A cluster that ``chaos/shell/cluster.sh`` runs, and the resources that its members use."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

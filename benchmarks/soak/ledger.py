@@ -1,7 +1,5 @@
 """The checks of the soak: responses, watch events and each member's keys must describe one history."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Set
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The clients of the soak.  They move to the next member when a call fails."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

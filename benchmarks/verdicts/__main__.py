@@ -1,7 +1,5 @@
 """Explore each program in a set several times, and replay each bug that is found."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

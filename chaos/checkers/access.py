@@ -4,8 +4,6 @@ A forbidden request with an unknown outcome must not have changed anything eithe
 :mod:`chaos.checkers.replay` checks this, because it does not accept such a request as the cause of a change.
 """
 
-from __future__ import annotations
-
 from ..history import ALLOWED, FORBIDDEN, OK, History, Operation
 from .verdict import Violation
 

@@ -7,8 +7,6 @@ A restore can also skip the lost revisions, as with ``--bump-revision``.  In tha
 the loss: see :mod:`chaos.checkers.ledger`.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, bisect_right
 from collections import Counter

@@ -4,8 +4,6 @@ This works only for rusd.  etcd's ``Status`` takes the term from the last applie
 after an election it returns the new leader with the old term for a while.
 """
 
-from __future__ import annotations
-
 from ..history import History, Run, Status
 from .verdict import Violation
 

@@ -1,7 +1,5 @@
 """Check that all members have the same data, by comparing their hashes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from ..history import Hash, History

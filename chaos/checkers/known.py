@@ -8,8 +8,6 @@ loop has ticked in the last three heartbeat intervals (``ensureLeadership`` in `
 After a pause, both a tick and the scan for expired leases are due, so the tick can run first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from rusd.base.words import listed

@@ -8,8 +8,6 @@ A skewed clock changes a lease's lifetime by at most the time that the clock gai
 the wall clock must have no effect.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

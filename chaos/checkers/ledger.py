@@ -25,8 +25,6 @@ at the revision ``log.base``.  The functions at the end of this module choose th
 the check still needs then.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Report the properties that a run can't check, for example on the user's own cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rusd.base.words import counted

@@ -5,8 +5,6 @@ client's key existing.  :mod:`chaos.checkers.replay` checks the condition itself
 the key was really the holder's.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Mapping

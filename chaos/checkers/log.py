@@ -8,8 +8,6 @@ All checks get their information about gaps from this module.  A :class:`Cursor`
 after a gap.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, bisect_right
 from collections import deque

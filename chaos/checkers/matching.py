@@ -4,8 +4,6 @@ This is a bipartite matching of changes to requests.  It uses Kuhn's algorithm: 
 free request, or a request whose current change can be rematched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 
 

@@ -14,8 +14,6 @@ anywhere after it was sent, or omitted, so each one would double the work.  Thes
 No shortcut changes the result, and none needs the values to be unique.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Check that a read of an old revision returns the state at that revision, unless it was compacted."""
 
-from __future__ import annotations
-
 import sys
 
 from ..history import History, Operation

@@ -1,7 +1,5 @@
 """Decide whether a run without violations passes.  It passes only if it demonstrably tested something."""
 
-from __future__ import annotations
-
 from ..history import ACCEPTED, HELD, MISSED, Aim, Effect, Fault, History, Played, Run, Unfinished
 from . import usage
 from .responses import ResponseRates

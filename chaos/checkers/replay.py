@@ -25,8 +25,6 @@ that were in flight then have returned.
 :mod:`chaos.checkers.linearize` has another check, which does not rely on revisions.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import defaultdict

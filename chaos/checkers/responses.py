@@ -1,7 +1,5 @@
 """Decide whether the workloads received enough responses for their checks to be meaningful."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

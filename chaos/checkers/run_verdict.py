@@ -4,8 +4,6 @@ A run fails if it has a violation.  Otherwise it is NOT TESTED if it proves noth
 fault had an effect, or else it passes.  :func:`chaos.checkers.judge.judge` creates the verdict.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Say which keys and requests the search for a linearizable order has covered, and why not the others."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cache

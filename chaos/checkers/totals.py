@@ -3,8 +3,6 @@
 These are promises that an application would make to its users.  Revisions are not used.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Sequence

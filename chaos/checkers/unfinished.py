@@ -5,8 +5,6 @@ seen.  A starved tool misses the responses of a member that has recovered.  Such
 checked as an unfinished run, which can fail but can't pass.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from ..history import RECOVERY, End, History, Operation, Trouble, Unfinished

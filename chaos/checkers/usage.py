@@ -1,7 +1,5 @@
 """Summarize how the user's application used the cluster, and decide whether the run tested it."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator

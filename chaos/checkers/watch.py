@@ -12,8 +12,6 @@ A watcher uses several streams in succession.  Together they must deliver exactl
 asked for.  Only a compaction may cause a gap, and the server must report it when it ends the stream.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from collections import defaultdict

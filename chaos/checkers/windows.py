@@ -32,8 +32,6 @@ Other differences from a short run:
   arrived within about half a minute of each other.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence

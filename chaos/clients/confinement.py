@@ -7,8 +7,6 @@ This is applied to each serialized message just before it is sent.  Methods and 
 module's allowlists are rejected, so that a new workload can't do harm by accident.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Any, Self
 

@@ -9,8 +9,6 @@ the others still accept, and a member that lags does not answer requests with a 
 Tokens are also kept per address, because during an upgrade from 3.4, each version accepts only its own.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable

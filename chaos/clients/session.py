@@ -1,7 +1,5 @@
 """A workload client that records all its requests in the history."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 ``rusd chaos --stale-reads`` puts it in front of the client port of one member, and the result must be FAIL.
 """
 
-from __future__ import annotations
-
 import random
 
 import attrs

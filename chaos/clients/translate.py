@@ -1,7 +1,5 @@
 """Translation between the types of :mod:`chaos.model` and etcd's protobuf messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

@@ -5,8 +5,6 @@ received, possibly on another member.  etcd guarantees that it then delivers exa
 the checks rely on this.
 """
 
-from __future__ import annotations
-
 import attrs
 import trio
 

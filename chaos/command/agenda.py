@@ -10,8 +10,6 @@ A test has two parts: scenarios, and then random faults.  The flags choose betwe
 A fault or workload that can't work here is left out with a warning, unless none remains.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -1,7 +1,5 @@
 """Copy the scripts that kill and restart a local cluster: ``rusd chaos --generate-scripts``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -15,8 +15,6 @@ If a proof or the effect is missing, no further faults are injected.
 * A fault has *disrupted* the cluster if an outage or an election was seen (``outages.prove_effect``).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -20,8 +20,6 @@ each member has its own address (``is_direct``), or they are behind a load balan
 never leads to some of them (``hides_members``), only their peers' metrics show that they are running.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 

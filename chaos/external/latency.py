@@ -5,8 +5,6 @@ the other members and the tool.  So a member must be much slower than it was bef
 slower than those are at the same time.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import suppress
 from enum import Enum

@@ -11,8 +11,6 @@ tool can observe depends on what is behind the addresses:
   and no faults are injected.
 """
 
-from __future__ import annotations
-
 from .preconditions import member_name
 from .remote import Remote, Survey
 

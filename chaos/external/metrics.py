@@ -5,8 +5,6 @@ after the peer is paused or its packets start being dropped.  So a peer counts a
 still arrive.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Mapping

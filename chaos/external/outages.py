@@ -1,7 +1,5 @@
 """Track the outages and elections that the tool observes, and which of them are confirmed."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """The preconditions for ``--break``, which runs only if a fresh observation proves that it is safe."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 import attrs

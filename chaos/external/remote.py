@@ -1,7 +1,5 @@
 """Connections to the user's cluster, and the preflight checks before a run."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator, Sequence

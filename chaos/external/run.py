@@ -1,7 +1,5 @@
 """One run on the user's cluster: its clients, final checks and cleanup."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from contextlib import closing

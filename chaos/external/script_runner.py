@@ -7,8 +7,6 @@ The commands are not passed as arguments, so that a script's ``pkill -f etcd`` d
 This module imports only the standard library, because it is run by its path.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ Each command runs in its own session, so that Ctrl-C reaches neither the command
 Its output goes to a file, because such a member would keep a pipe open, and die when this tool closes it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The settings of a run on the user's cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

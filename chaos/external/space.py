@@ -1,7 +1,5 @@
 """Track the free space in the user's cluster.  Exceeding the quota raises an alarm that blocks all writes."""
 
-from __future__ import annotations
-
 import math
 
 DEFAULT_QUOTA_BYTES = 2 << 30

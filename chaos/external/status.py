@@ -11,8 +11,6 @@ An outage *begins* with one symptom, and counts as the effect of a fault once a 
 ``position`` is the index of an address, and ``is_direct`` means that each member has its own address.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Faults between the application and the cluster.  This tool's own clients are not affected."""
 
-from __future__ import annotations
-
 import random
 
 import attrs

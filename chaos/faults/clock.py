@@ -1,7 +1,5 @@
 """Clock skew on one member.  It must affect nothing except how long leases last."""
 
-from __future__ import annotations
-
 import random
 
 import attrs

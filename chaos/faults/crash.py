@@ -5,8 +5,6 @@ must be correct after each of them.  A kill at a random time rarely hits the mom
 two steps, so this fault targets that moment.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 

@@ -12,8 +12,6 @@ The work ``TRANSFER`` needs a step before these: a follower must fall so far beh
 snapshot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import math

@@ -4,8 +4,6 @@ The fault stops enough other members to leave the cluster one vote short of a ma
 So if any write succeeds, the impostor's vote was counted.
 """
 
-from __future__ import annotations
-
 import random
 
 import attrs

@@ -1,7 +1,5 @@
 """What each fault requires from the operating system and the server."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from rusd.testing.network import sender

@@ -4,8 +4,6 @@ During a partition, data is held back and delivered when the partition ends, as 
 outage.  New connections are accepted, but no data passes.  :class:`Reset` breaks connections instead.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Format a fault schedule for ``--show-schedule``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from rusd.base.words import listed

@@ -1,7 +1,5 @@
 """Faults that kill, restart or pause the members' processes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ unknown.  The fault therefore does not track its progress.  After every step it 
 and decides what to do next.
 """
 
-from __future__ import annotations
-
 import random
 
 import attrs

@@ -1,7 +1,5 @@
 """The schedule: which faults happen in a run, and when.  It depends only on the seed and the settings."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import re

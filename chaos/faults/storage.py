@@ -1,7 +1,5 @@
 """Faults that change a stopped member's files: power cuts and corruption."""
 
-from __future__ import annotations
-
 import random
 
 import attrs

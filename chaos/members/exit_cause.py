@@ -1,7 +1,5 @@
 """Find out from a member's log why it exited."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Restore a backup into a new cluster, with the server's own tool."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

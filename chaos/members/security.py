@@ -4,8 +4,6 @@ With TLS, members verify the certificates of clients and peers, and clients veri
 With access control, each workload has its own user, whose role permits only what the workload needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

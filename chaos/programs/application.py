@@ -1,7 +1,5 @@
 """Run the user's application against the cluster while faults are injected."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import signal

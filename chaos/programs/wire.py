@@ -4,8 +4,6 @@ The readers are passive.  They send nothing, so the application and the member t
 they would without them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol

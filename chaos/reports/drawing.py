@@ -4,8 +4,6 @@ All horizontal positions are percentages of the width, so the browser can scale 
 text.  A label is shown only at widths where it fits (see :data:`STYLE`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from html import escape

@@ -1,7 +1,5 @@
 """Write the results as JUnit XML for CI systems (``--junit``)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path

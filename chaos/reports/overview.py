@@ -1,7 +1,5 @@
 """A run overview that fits on any screen: requests, latency, members and faults over time."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable

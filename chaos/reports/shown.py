@@ -1,7 +1,5 @@
 """A common view of workload operations and application calls, for the report and the recording."""
 
-from __future__ import annotations
-
 import attrs
 
 from rusd.teaching.events.requests import describe_request, shorten

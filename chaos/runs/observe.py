@@ -1,7 +1,5 @@
 """Background tasks that record changes, leaders, hashes and the tool's stalls, and limit its memory use."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ its history is checked, and an :class:`Aim` record says whether it reached its s
 exception, there is nothing to check.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from functools import partial

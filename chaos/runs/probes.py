@@ -4,8 +4,6 @@ Workload clients have long timeouts, and then switch to another member.  So duri
 the affected members, which are exactly the ones that may give a wrong response.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager

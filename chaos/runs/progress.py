@@ -3,8 +3,6 @@
 A terminal gets a status line that is updated in place.  Files and pipes get an occasional new line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

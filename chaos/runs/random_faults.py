@@ -5,8 +5,6 @@ after ``duration``, or when the user's command exits.  No further fault starts t
 time to finish.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

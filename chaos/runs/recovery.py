@@ -9,8 +9,6 @@ The clients have stopped by now.  The order of the remaining steps matters:
 4. The hashes of all members are compared.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The settings of one run on a cluster that the tool starts, and what follows from them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ an unknown outcome.  That way it knows exactly how each member must respond, and
 :meth:`Scene.expect`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

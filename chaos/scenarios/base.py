@@ -1,7 +1,5 @@
 """The definition of a scenario."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -4,8 +4,6 @@ A client sends one request at a time, and each gets a row in the report.  So cli
 a row need one client, and three reads at the same time need three.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Disks: nothing is acknowledged before it is durable, and a member can restart from what is on disk."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -1,7 +1,5 @@
 """Leases: they survive leader changes as long as they are renewed, and their keys end with them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Exceptions for a scenario that can't run as intended, and the server flags that scenarios depend on."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 PATIENT_FLAGS = ("--election-timeout=20000", "--initial-election-tick-advance=false")

@@ -1,7 +1,5 @@
 """Replication: all members apply the same entries, and apply each only once."""
 
-from __future__ import annotations
-
 import itertools
 
 import trio

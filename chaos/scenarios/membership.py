@@ -1,7 +1,5 @@
 """Membership changes: there are never two majorities."""
 
-from __future__ import annotations
-
 import trio
 
 from .base import scenario

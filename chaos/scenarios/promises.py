@@ -1,7 +1,5 @@
 """Guarantees of etcd's API that are easy to break.  etcd 3.7.5 breaks most of them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import trio

@@ -1,7 +1,5 @@
 """The quota: history that was compacted doesn't count against it again."""
 
-from __future__ import annotations
-
 import trio
 
 from etcdpb import rpc_pb2

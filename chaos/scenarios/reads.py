@@ -1,7 +1,5 @@
 """Reads: a linearizable read sees every write that was acknowledged before it was sent."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -16,8 +16,6 @@ The methods are in these sections: the result, waiting, requests, leaders, proce
 After them come a few methods for the run itself, which :mod:`chaos.runs.one_scenario` and the recovery call.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

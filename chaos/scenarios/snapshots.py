@@ -1,7 +1,5 @@
 """Snapshots: they contain the whole state, and are durable before they replace the log."""
 
-from __future__ import annotations
-
 import trio
 
 from ..faults.crash_point import ABSENCE_SECONDS

@@ -1,7 +1,5 @@
 """State other than keys: a member must recover all of it, whether from the log, a snapshot or a restart."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Elections: a term has one leader, and that leader has all committed entries."""
 
-from __future__ import annotations
-
 import trio
 
 from .base import scenario

@@ -1,7 +1,5 @@
 """Watches: each event arrives once and in order, and only a compaction may cause a gap."""
 
-from __future__ import annotations
-
 import trio
 
 from ..clients.watching import Watcher

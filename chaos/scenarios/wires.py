@@ -1,7 +1,5 @@
 """The network as a scenario sees it.  A link is a (sender, receiver) pair of members."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Workloads that test access control.  :mod:`chaos.checkers.access` checks the responses."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

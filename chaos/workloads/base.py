@@ -1,7 +1,5 @@
 """The workload interface."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 

@@ -4,8 +4,6 @@ Every written value is unique, or a condition ensures that only one request can 
 be traced back to the request that caused it, even if that request got no response.
 """
 
-from __future__ import annotations
-
 import random
 
 from ..clients.session import Session

@@ -1,7 +1,5 @@
 """Workloads that use leases and lock-protected keys."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

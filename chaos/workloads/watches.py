@@ -1,7 +1,5 @@
 """A workload of watchers that start at past or current revisions, filter, read slowly, or switch members."""
 
-from __future__ import annotations
-
 import random
 
 import trio

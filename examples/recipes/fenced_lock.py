@@ -8,8 +8,6 @@ rejects it if the lock's key is gone.  This is called fencing.
 Start a server with ``scripts/serve``, then run this program.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A local copy of some keys that is always up to date, even after the connection is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Start a server with ``scripts/serve``, then run this program.  It runs three wor
 then steps down.
 """
 
-from __future__ import annotations
-
 import sys
 
 import purerpc

@@ -8,8 +8,6 @@ You can also stop the server and start it again.  The program continues with the
 the key ``config/web/stop`` exists.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 

@@ -6,8 +6,6 @@ the server deletes the key when the lease expires.  If all slots are taken, the 
 Start a server with ``scripts/serve``, then run this program.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

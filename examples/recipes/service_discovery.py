@@ -4,8 +4,6 @@ Each instance stores its address under a lease.  When it stops or dies, the leas
 disappears.  Clients follow the list.  Start a server with ``scripts/serve``, then run this program.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """A lease that lives as long as a block of code: the basis of locks, elections and service discovery."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

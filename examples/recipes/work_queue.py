@@ -7,8 +7,6 @@ job.  So a job can be started twice, but only one worker can finish it.
 Start a server with ``scripts/serve``, then run this program.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -4,8 +4,6 @@ Each certificate is a pair of files: NAME.crt is public, and NAME.key must stay 
 All are valid for a year.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

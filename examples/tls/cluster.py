@@ -9,8 +9,6 @@ It makes new certificates in FOLDER (default: tls-cluster) and prints how to use
 six ports, from PORT on (default: 12379).  Ctrl-C stops them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

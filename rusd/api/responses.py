@@ -1,7 +1,5 @@
 """HTTP responses formatted the way Go's HTTP server and JSON encoder format them."""
 
-from __future__ import annotations
-
 import json
 
 from rusd.rpc.net import HttpResponse

@@ -1,7 +1,5 @@
 """``/debug/tasks``: the tree of a server's nurseries and tasks, as text."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Human-readable byte counts."""
 
-from __future__ import annotations
-
 
 def readable_size(size: int) -> str:
     """Format a byte count like etcd does, with two or three digits in the largest unit that fits."""

@@ -15,8 +15,6 @@ The free-threaded build of Python has no generations.  There, each collection an
 objects visits the whole heap, so Python's own rule is kept: collect when the heap has grown by a fraction.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import resource

@@ -12,8 +12,6 @@ instance, plus the time spent scanning them.  They must never be part of a refer
 The ``mypy_extensions`` package has the same decorator, but only the compiler needs that package.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 

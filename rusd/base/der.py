@@ -1,7 +1,5 @@
 """A reader for DER (X.690), the tag-length-value encoding used by certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

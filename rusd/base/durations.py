@@ -4,8 +4,6 @@ etcd uses them in flags, log lines and error messages.  The rules follow Go's ``
 ``Duration.String``.  A duration is a 64-bit count of nanoseconds.
 """
 
-from __future__ import annotations
-
 import math
 import re
 

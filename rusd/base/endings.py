@@ -1,7 +1,5 @@
 """Makes a command exit without a traceback on Ctrl-C or a broken pipe, like other programs."""
 
-from __future__ import annotations
-
 import _thread
 import os
 import select

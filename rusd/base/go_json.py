@@ -1,7 +1,5 @@
 """Reads the JSON that etcd decodes into a struct, by the rules of Go's ``encoding/json``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Unwraps the exception groups that nurseries raise."""
 
-from __future__ import annotations
-
 
 def leaves(error: BaseException) -> list[BaseException]:
     """Return the exceptions in a group and its subgroups, in order, or ``[error]`` if it is not a group."""

@@ -1,7 +1,5 @@
 """Histograms for the durations that the metrics report."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ signal arrives just before the system call, the handler has to wait until that c
 this with a wakeup descriptor.  This module is for code that runs before Trio starts.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Writes JUnit XML, which CI systems show as a list of tests."""
 
-from __future__ import annotations
-
 import os
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 

@@ -1,7 +1,5 @@
 """Lets a package export names whose modules are imported only when a name is first used."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module

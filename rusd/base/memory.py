@@ -3,8 +3,6 @@
 The pools are last resorts, and are rarely full together.  ``docs/reference/limits.md`` describes them.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from rusd.base.sizes import SIZES, Sizes

@@ -1,7 +1,5 @@
 """A parser for PEM files (RFC 7468) that is as lenient as Go's."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -1,7 +1,5 @@
 """Makes untrusted text safe to print."""
 
-from __future__ import annotations
-
 
 def printable(text: str) -> str:
     """Replace control and invisible characters in ``text`` with escape sequences.

@@ -1,7 +1,5 @@
 """Creates files that only their owner can read, because they can hold a program's values."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

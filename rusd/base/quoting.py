@@ -1,7 +1,5 @@
 """Commands that a user can copy into a shell."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterable

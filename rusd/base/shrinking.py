@@ -4,8 +4,6 @@ The algorithm removes smaller and smaller pieces as long as the same property st
 Hildebrandt, *Simplifying and Isolating Failure-Inducing Input*, 2002.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 

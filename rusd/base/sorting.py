@@ -17,8 +17,6 @@ time: one per run, or one per item in a single run.  That matters because a sort
 value.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Decodes the text files that people write: configurations, lessons and baselines."""
 
-from __future__ import annotations
-
 import json
 
 

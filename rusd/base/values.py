@@ -5,8 +5,6 @@ time to define it.  Here, all classes share the code for these methods, which sa
 time.  The result is a normal attrs class that works with ``attrs.evolve``, for example.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from operator import attrgetter
 from reprlib import recursive_repr

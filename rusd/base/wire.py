@@ -5,8 +5,6 @@ functions below.  Reading is left to protobuf, except for the requests in :mod:`
 The format is described in protobuf's "Encoding" specification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Formats counts, lists and long texts for messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 

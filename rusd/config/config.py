@@ -1,7 +1,5 @@
 """A server's configuration, with one field for each etcd flag and each rusd-specific flag."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple

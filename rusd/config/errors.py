@@ -3,8 +3,6 @@
 Nothing here prints or exits.  The ``rusd`` command does that, using the information in these classes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ Values are parsed by the same rules as in Go's ``flag`` and ``strconv`` packages
 The error messages match too, because users search for them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Feature gates, which toggle experimental features: ``--feature-gates=Name=true,Other=false``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 

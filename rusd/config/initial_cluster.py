@@ -4,8 +4,6 @@ A member reads this flag once, when it bootstraps or joins a cluster.  After tha
 data directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Text copied from a web page often contains non-breaking spaces, which YAML treat
 etcd too.  The result is an unknown key, a changed value or a syntax error, in a file that looks correct.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -3,8 +3,6 @@
 An old flag is translated to its replacement if it has one, and always causes a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any

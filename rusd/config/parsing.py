@@ -4,8 +4,6 @@ The entry point is :func:`parse`.  Settings come either from the command line an
 from a YAML file alone.  Like all of :mod:`rusd.config`, this does no I/O and doesn't exit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any

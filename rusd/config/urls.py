@@ -1,7 +1,5 @@
 """Listen and advertise URLs, which have a scheme and an address but no path."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The ``--help`` text, and "did you mean" suggestions for mistyped commands and flags."""
 
-from __future__ import annotations
-
 import textwrap
 
 from rusd.base.guessing import closest

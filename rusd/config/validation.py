@@ -1,7 +1,5 @@
 """Validates a configuration with etcd's checks, in the same order and with the same messages."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

@@ -5,8 +5,6 @@ UTF-16, and anything after the first document.  The values are built here, becau
 different YAML version (``1e4`` is a string, and a date is not), and limit neither nesting nor aliases.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import math

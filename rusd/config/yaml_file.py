@@ -4,8 +4,6 @@ Each value must have the type that etcd expects: ``name: 010`` is rejected as a 
 is valid.  Durations are given in nanoseconds.  A few groups of flags have their own sections.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any

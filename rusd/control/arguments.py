@@ -1,7 +1,5 @@
 """Validation of the arguments that tests pass.  Each error message says what is expected."""
 
-from __future__ import annotations
-
 import math
 import sys
 

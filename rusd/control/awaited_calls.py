@@ -5,8 +5,6 @@ that waits for the retry would pass for a program that never retries.  For the s
 that is repeated after a fault doesn't count the calls before that fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from operator import attrgetter
 

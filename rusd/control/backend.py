@@ -1,7 +1,5 @@
 """The interface that tests use to access a server's state, in this process or behind the proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """A call as a test sees it: its method, its client, and the keys that it reads and writes."""
 
-from __future__ import annotations
-
 import codecs
 import json
 from collections import defaultdict, deque

@@ -1,7 +1,5 @@
 """A lease clock that tests can freeze and advance."""
 
-from __future__ import annotations
-
 import trio
 
 from rusd.control.arguments import check_seconds

@@ -4,8 +4,6 @@ The control API's routes, its reference page, and the Node and Java methods are 
 Tests check the Python and Go methods against it.
 """
 
-from __future__ import annotations
-
 from attrs import evolve
 
 from rusd.control.declarations import Argument, Command, Kind, Target

@@ -5,8 +5,6 @@ named client's peer address looks like ``worker@127.0.0.1:40012``, or ``worker#1
 second endpoint.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -6,8 +6,6 @@ the library that etcd's tests use: ``panic``, ``sleep(100)``, or ``2*off->1*slee
 The server calls :attr:`rusd.Environment.crash_point` at each point.  In a normal server, that hook is None.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """The types that :mod:`rusd.control.commands` uses to declare commands."""
 
-from __future__ import annotations
-
 import enum
 
 import attrs

@@ -3,8 +3,6 @@
 Values are shown only with ``values=True``, because they may be secret.  Passwords and tokens are never shown.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any

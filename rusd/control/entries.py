@@ -1,7 +1,5 @@
 """Timeline entries: calls with their outcomes, watch events, ended leases, and test actions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """Looks up etcd's errors by message."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from difflib import get_close_matches
 

@@ -9,8 +9,6 @@ point.  Because it has no authentication, it listens only on the loopback interf
 web pages.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Numeric ids for faults and checkpoints, which stand in for objects in the control API."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from rusd.control.arguments import check_seconds

@@ -3,8 +3,6 @@
 The real response is edited, so that this works in a server and in the proxy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing

@@ -4,8 +4,6 @@ A hint never fails a test, because a correct program can cause it too.  pytest s
 the Go package logs it.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Decodes the objects that the Kubernetes API server stores in etcd, as far as all kinds agree.  Sans-IO."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -3,8 +3,6 @@
 ``tests/twins`` and ``tests/differential/test_faults.py`` compare this with a real member.
 """
 
-from __future__ import annotations
-
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.control.calls import SeenCall

@@ -1,7 +1,5 @@
 """Lease snapshots for tests, and filters for selecting leases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from rusd.base.values import frozen

@@ -1,7 +1,5 @@
 """Authentication support for tests: tracks issued tokens, and creates users with cheap password hashes."""
 
-from __future__ import annotations
-
 import base64
 import secrets
 from collections import OrderedDict

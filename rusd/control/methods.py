@@ -1,7 +1,5 @@
 """etcd's gRPC methods, keyed by the names that tests use."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from google.protobuf.descriptor import MethodDescriptor

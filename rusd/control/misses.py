@@ -1,7 +1,5 @@
 """Finds the faults that have hit nothing, so that a mistyped prefix can't make a test pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from rusd.base.values import frozen

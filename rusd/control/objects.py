@@ -1,7 +1,5 @@
 """Formats a timeline in Kubernetes terms: object writes, test actions, and anything that a fault hit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

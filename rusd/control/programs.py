@@ -1,7 +1,5 @@
 """Remembers which local program each connection belongs to, so that the page can give it one lane."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from operator import attrgetter

@@ -3,8 +3,6 @@
 Unlike a :class:`~.backend.Backend`, a reader reads past revisions, limits every result, and needs no quorum.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import islice, takewhile

@@ -4,8 +4,6 @@ Any web page that is open on the machine can send requests to localhost.  Every 
 token, and cross-origin requests are rejected (:meth:`Guard.refusal`).
 """
 
-from __future__ import annotations
-
 import inspect
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """The routes of the control API, which are derived from :mod:`rusd.control.commands`."""
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence

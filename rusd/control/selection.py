@@ -1,7 +1,5 @@
 """Call filters, which choose the calls that a fault or hold affects, and search the call log."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from difflib import get_close_matches
 from fnmatch import fnmatchcase

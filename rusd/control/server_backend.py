@@ -1,7 +1,5 @@
 """Direct access to an in-process server's keys and leases, bypassing its gRPC handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING

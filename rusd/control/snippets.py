@@ -3,8 +3,6 @@
 The lines follow from the commands' declarations.  They use the manual's names for a server or a cluster.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal

@@ -3,8 +3,6 @@
 A helper names its language in the header ``Rusd-Language``.  No replacement has a quote, so JSON stays valid.
 """
 
-from __future__ import annotations
-
 import re
 
 from rusd.control.commands import COMMANDS

@@ -3,8 +3,6 @@
 The server's data keeps changing, so a call that the member answers by itself is read from the history.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the timeline page shows about a server and its test, beyond the calls and the data."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Formats stored values, including Kubernetes objects, as a single line of text."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

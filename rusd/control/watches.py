@@ -1,7 +1,5 @@
 """Snapshots of open watches, for tests and for the timeline page."""
 
-from __future__ import annotations
-
 from rusd.base.values import frozen
 
 

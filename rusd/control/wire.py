@@ -1,7 +1,5 @@
 """Converts command arguments and results between JSON and Python, according to their declared types."""
 
-from __future__ import annotations
-
 import functools
 import json
 from base64 import b64decode, b64encode

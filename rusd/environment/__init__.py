@@ -7,8 +7,6 @@ fakes are in :mod:`rusd.testing`.
 Nothing else in rusd may use ``time``, ``random``, ``socket`` or ``open``.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol

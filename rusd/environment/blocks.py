@@ -1,7 +1,5 @@
 """The contents of an in-memory file, which can be copied without copying its bytes."""
 
-from __future__ import annotations
-
 import threading
 
 

@@ -1,7 +1,5 @@
 """The clock interface, with monotonic time, wall-clock time and sleeping, and its real implementation."""
 
-from __future__ import annotations
-
 import time
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The file system interface, with positional reads and writes, and its real implementation."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import math

@@ -7,8 +7,6 @@ gives up at the first search domain that fails.
 The functions block, so callers run them in a thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """Writes the server's log to the destinations in ``--log-outputs``."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

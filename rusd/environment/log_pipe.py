@@ -1,7 +1,5 @@
 """Writes log lines to a pipe, socket or terminal, whose reader may stop reading at any time."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -4,8 +4,6 @@ A full file is renamed, and a new one is started.  For example, ``etcd.log`` is 
 ``etcd-2026-01-02T15-04-05.000.log``.  File names and options match lumberjack, the library that etcd uses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import os

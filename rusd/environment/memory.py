@@ -9,8 +9,6 @@ There are two simplifications.  New directories are durable immediately.  A page
 since its last sync survives with its latest content or not at all.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

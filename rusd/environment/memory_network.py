@@ -13,8 +13,6 @@ connections: bytes are held until :meth:`MemoryTransport.heal`.  Set ``latency``
 delivery.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

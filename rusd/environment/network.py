@@ -1,7 +1,5 @@
 """Byte streams over TCP and unix sockets, and the listeners and transports that create them."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

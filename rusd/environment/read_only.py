@@ -1,7 +1,5 @@
 """A read-only view of the real disk."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 

@@ -1,7 +1,5 @@
 """Lookup of DNS SRV records (RFC 2782), which the operating system's resolver doesn't support."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

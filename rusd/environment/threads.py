@@ -1,7 +1,5 @@
 """Worker threads for calls that may block for a long time, such as fsync."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading

@@ -1,7 +1,5 @@
 """Open an etcd snapshot, or a stopped etcd member's database."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import mmap

@@ -1,7 +1,5 @@
 """The exception for files that can't be used as they are."""
 
-from __future__ import annotations
-
 
 class RefusedError(Exception):
     """The operation was refused.  The message explains why, and what to do instead."""

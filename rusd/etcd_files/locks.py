@@ -1,7 +1,5 @@
 """Acquire the file locks that etcd uses to protect its data."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -7,8 +7,6 @@ A log is a series of files.  Each holds a sequence of records, followed by zeros
 ``etcdpb/etcd_log.proto`` declares ``Record`` and the messages in its data.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -11,8 +11,6 @@ Once a larger cluster has run, its members stop at different positions in the lo
 over from a common snapshot.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -4,8 +4,6 @@ These keys are not in the database.  Older ones are in the newest ``.snap`` file
 recent ones are in the log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import posixpath

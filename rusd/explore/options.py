@@ -1,7 +1,5 @@
 """The explorer's options, their validation, and its exceptions."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 

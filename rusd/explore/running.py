@@ -4,8 +4,6 @@ A test may call ``explore`` from any thread and on any server, including one tha
 current run is therefore stored in a global, which is safe because a process runs one test at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -11,8 +11,6 @@ later, each with the format that introduced it.  These rules are based on the ta
 * New content is proposed only if all members read its format (:class:`FormatAgreement`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

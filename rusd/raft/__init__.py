@@ -62,8 +62,6 @@ Look up the other modules as needed: ``rpcs`` (the messages), ``progress`` (``ne
 ``log``, ``quorum`` (majorities), ``messages`` (the data types) and ``errors``.
 """
 
-from __future__ import annotations
-
 from rusd.base.compiling import pickle_like_python
 from rusd.raft.errors import (
     ChangeRefused,

@@ -24,8 +24,6 @@ a majority (:meth:`Elections._count_vote`).
 Next: ``replication``.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.base.compiling import mypyc_attr

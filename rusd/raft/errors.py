@@ -9,8 +9,6 @@ There are two kinds, and the caller has to treat them differently:
   replica.  Otherwise the replica could spread the damage to its peers.
 """
 
-from __future__ import annotations
-
 
 class RaftError(Exception):
     """The base class of all exceptions in this package."""

@@ -3,8 +3,6 @@
 Raft is correct without this chapter, and no other chapter calls it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -21,8 +21,6 @@ Four indexes divide the log.  For example, all entries up to and including
 deletes entries that conflict with its leader's log (§5.3).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -20,8 +20,6 @@ last configuration entry in the log is enough to know the current configuration.
 Next: ``reads``.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from enum import Enum

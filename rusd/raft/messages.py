@@ -10,8 +10,6 @@
 frozen attrs class takes longer to create, and every proposal needs an entry and several messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
 from typing import Any, Final

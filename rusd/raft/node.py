@@ -28,8 +28,6 @@ In a cluster with a single voter, an entry is committed as soon as it is durable
 voter's own disk.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -20,8 +20,6 @@ SNAPSHOT
 This module belongs to chapter 3, ``replication``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from enum import Enum

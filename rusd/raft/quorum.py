@@ -7,8 +7,6 @@ votes of a majority.  So at least one replica that votes for the new leader has 
 All functions here are pure.  They work on sets of replica ids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Set
 from enum import Enum
 

@@ -25,8 +25,6 @@ changed, the caller has to repeat its reads, or report an error to its clients.
 Next: ``transfer``.
 """
 
-from __future__ import annotations
-
 from rusd.base.compiling import mypyc_attr
 from rusd.raft import quorum, rpcs
 from rusd.raft.errors import NoLeader

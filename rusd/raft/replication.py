@@ -21,8 +21,6 @@ There are four differences from figure 2:
 ``progress`` has ``nextIndex`` and ``matchIndex``, and ``node`` calls all these rules.  Next: ``membership``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each one takes the sender, the receiver and the sender's term first, and returns a :class:`Message`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rusd.raft.messages import Entry, Message, MessageType, Refusal

@@ -6,8 +6,6 @@ Begin with the fields in ``State.__init__``.  The most important rule in this mo
 Next: ``elections``.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from enum import Enum

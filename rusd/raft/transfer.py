@@ -4,8 +4,6 @@ The leader stops accepting proposals, brings its successor's log up to date, and
 an election at once.  The successor usually wins, because it asks before any other replica times out.
 """
 
-from __future__ import annotations
-
 from rusd.base.compiling import mypyc_attr
 from rusd.raft import rpcs
 from rusd.raft.errors import ChangeRefused, NotLeader, TransferInProgress

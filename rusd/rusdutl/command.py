@@ -3,8 +3,6 @@
 The exit status is 0 on success and 1 on error.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import io

@@ -3,8 +3,6 @@
 It takes the same steps as a running server, so an interruption loses no data.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -4,8 +4,6 @@ This also works while a server is writing the log.  It then shows the segments t
 started.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

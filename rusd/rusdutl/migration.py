@@ -5,8 +5,6 @@ The member keeps its identity, so it can be started with the same flags as befor
 :mod:`rusd.etcd_files.stopped` describes which members can be converted.  The source is not modified.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

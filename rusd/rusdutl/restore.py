@@ -4,8 +4,6 @@ Each member restores the same file, with its own ``--name``.  The new members ag
 first log entries, because both are derived from ``--initial-cluster`` and ``--initial-cluster-token``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import TYPE_CHECKING

@@ -12,8 +12,6 @@ entries.  So they are connected to it once they exist (:meth:`Replica.connect
 :mod:`rusd.server.lifecycle` starts the components.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """A wrapper that adds crash points to the state machine.  A plain server doesn't use it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@
 A server shuts down on request, or when its member is removed from the cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ All of them are bound before anything else happens.  That way, a port conflict l
 port 0 is resolved to a real port before ids and advertised URLs are derived from it.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Keeps auth tokens in sync with changes to users, and logs access control changes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from etcdpb import rpc_pb2, rusd_pb2

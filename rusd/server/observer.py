@@ -4,8 +4,6 @@
 entries.  Both run synchronously in the event loop, so they must return quickly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -6,8 +6,6 @@ SIGINT or SIGTERM, the process kills itself with the same signal.  PID 1 can't d
 it had started serving, and with 2 otherwise.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import linecache

@@ -5,8 +5,6 @@ process does, because a killed test can't stop it.  ``--end-with-parent`` enable
 other name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

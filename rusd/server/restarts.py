@@ -1,7 +1,5 @@
 """A server that the control API can stop and restart within the same process."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

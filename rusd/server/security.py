@@ -1,7 +1,5 @@
 """Sets up TLS for client and peer connections from the server's flags."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

@@ -13,8 +13,6 @@ It opens the member, builds the components (:mod:`rusd.server.components`) and s
 There are no globals, so several servers can run in one process and one event loop.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager

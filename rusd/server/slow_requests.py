@@ -4,8 +4,6 @@ The messages and fields match etcd's.  The overhead is a few clock reads per req
 formatted only if it is logged.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, MutableSequence
 from datetime import UTC, datetime

@@ -10,8 +10,6 @@ Users rely on this to debug a hung server, so it must work without the event loo
    is a last resort, because reading the stack of a running thread can crash.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import os

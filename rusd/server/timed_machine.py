@@ -1,7 +1,5 @@
 """Measures how long the state machine takes to apply each request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The browser gets a private file that redirects to the page, because other users 
 Python's :mod:`webbrowser` is not used, because it can block, print, and take over the terminal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """What ``etcd.calls`` returns after the server has forgotten some of the test's calls."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The private keys have no password.  Only their owner can read the files.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clocks for tests."""
 
-from __future__ import annotations
-
 import trio
 
 

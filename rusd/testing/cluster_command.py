@@ -4,8 +4,6 @@ The exit status is 1 if the cluster could not start, and 2 for invalid flags.  O
 process removes its certificates and then re-raises the signal.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import signal

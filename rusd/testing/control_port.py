@@ -1,7 +1,5 @@
 """Connects test servers, clusters and the proxy to the control API."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import trio

@@ -5,8 +5,6 @@ it sends nothing.  A crash pauses and cancels it, and every later crash point ra
 member has stopped.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

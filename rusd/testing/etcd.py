@@ -1,7 +1,5 @@
 """A server for one test."""
 
-from __future__ import annotations
-
 from typing import Any, Self, cast
 
 from rusd.environment.memory_network import MemoryTransport

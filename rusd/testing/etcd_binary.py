@@ -3,8 +3,6 @@
 This module imports no server code, because ``rusd run`` and the pytest plugin read the variable at startup.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs a real etcd binary for one test."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

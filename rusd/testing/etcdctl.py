@@ -1,7 +1,5 @@
 """An ``etcdctl`` wrapper that keeps a user's flags from conflicting with the variables that rusd sets."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Runs Trio in a background thread, for tests that use a different event loop or none."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable

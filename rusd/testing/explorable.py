@@ -1,7 +1,5 @@
 """Adds the ``explore`` method to single servers."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@
 disk at that point, even in the middle of a write.  Reads work until the disk has stopped.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import Literal
 

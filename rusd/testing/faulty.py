@@ -1,7 +1,5 @@
 """Errors and delays on demand, for one server or a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial

@@ -4,8 +4,6 @@ A server is full of reference cycles, so only a full garbage collection frees it
 event loop for about a microsecond per record, in the stopped servers and in the running ones.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Sequence

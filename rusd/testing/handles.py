@@ -1,7 +1,5 @@
 """Handles that tests use to target and end faults, such as per-client addresses, holds and outages."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

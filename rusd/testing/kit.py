@@ -1,7 +1,5 @@
 """A test configuration and environment for :func:`rusd.serve`, and hooks to intervene in the server."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A cluster in one event loop, for :class:`rusd.testing.Cluster`, the lab, and rusd's own tests."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from itertools import permutations

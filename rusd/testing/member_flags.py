@@ -1,7 +1,5 @@
 """Translates ordinary server flags into settings for the members of ``rusd cluster`` and ``rusd run``."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase

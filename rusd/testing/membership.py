@@ -1,7 +1,5 @@
 """Starts and stops the members of a :class:`~rusd.testing.Cluster`, and tracks which one is the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import partial
 

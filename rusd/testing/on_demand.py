@@ -4,8 +4,6 @@ Starting Python and importing rusd takes about fifty times as long as starting a
 own ports, data, faults and control API.  They share only the event loop, which saves a thread for each.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -3,8 +3,6 @@
 This module imports none of those libraries, and no server code.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

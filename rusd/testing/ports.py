@@ -1,7 +1,5 @@
 """Finds free ports for servers that can't choose their own."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Runs rusd or etcd as a subprocess, for tests, chaos tests and benchmarks.  Both take the same flags."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Works around two rules of pytest's configuration that would drop or refuse the plugin's settings."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import os

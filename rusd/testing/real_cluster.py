@@ -1,7 +1,5 @@
 """The processes of a :class:`~rusd.testing.Cluster` that runs a real etcd, and the links between them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

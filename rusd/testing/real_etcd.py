@@ -1,7 +1,5 @@
 """A real etcd for one test, to check that the test also passes there."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any, NoReturn
 

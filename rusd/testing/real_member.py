@@ -1,7 +1,5 @@
 """A member that runs a real etcd, behind the proxy that injects faults and records the timeline."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Saves the timeline page of a failed test in the folder that ``RUSD_TIMELINE_DIR`` names."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """A :class:`~rusd.testing.Cluster` with the control API, for ``rusd cluster`` and ``rusd run``."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 :class:`rusd.Config` doesn't validate its values, so it would treat the string "false" as true.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 One runs each call in the event loop.  The other starts a new thread for each call, which ends with the call.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future

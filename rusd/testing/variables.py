@@ -1,7 +1,5 @@
 """Tells a user's command where its cluster is, through ``--port``, ``--env`` and environment variables."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import re

@@ -1,7 +1,5 @@
 """Context manager support for test servers and clusters."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Writes generated files into a user's folder, without touching any file that rusd didn't write."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The files for ``rusd vendor go``: the ``rusdtest`` package, and a file that embeds ``rusd.sh``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from pathlib import Path

@@ -3,8 +3,6 @@
 If a build allows several versions of Java, the lowest counts, because its helper compiles on all of them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 A flag counts first, then the flag of an earlier run, and then what the project's tests and build show.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ A pin is never just the package name ``rusd``, because we don't own that name on
 contains a password or token, because the user commits it to version control.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

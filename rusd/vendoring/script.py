@@ -1,7 +1,5 @@
 """Generates ``rusd.sh``, which the helpers in all languages use to install and run the pinned server."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import importlib.util

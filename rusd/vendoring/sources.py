@@ -1,7 +1,5 @@
 """The files that ship with rusd for ``rusd vendor``, in an installed package or in a checkout."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

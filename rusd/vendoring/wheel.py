@@ -1,7 +1,5 @@
 """Packs the running rusd as a pure-Python wheel.  The same files always produce the same wheel."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

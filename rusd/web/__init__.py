@@ -3,8 +3,6 @@
 A page is a package with ``page.html``, ``style.css`` and plain JavaScript modules.  There is no build step.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """``/debug/tasks``, and the diagram of it in docs/internals/architecture.md."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from urllib.request import urlopen

@@ -1,7 +1,5 @@
 """The garbage collector that runs between event loop iterations."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import platform

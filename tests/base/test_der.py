@@ -1,7 +1,5 @@
 """Object identifiers are read as strictly as Go reads them."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.base.der import Reader

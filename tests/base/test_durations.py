@@ -1,7 +1,5 @@
 """Go's durations, read and written as Go does."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

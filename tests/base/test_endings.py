@@ -1,7 +1,5 @@
 """What ``quiet_endings`` does inside a process.  ``tests/test_commands.py`` tests how processes end."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

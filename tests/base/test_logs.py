@@ -1,7 +1,5 @@
 """The log lines are etcd's."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """PEM files as templates and editors leave them."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.base import pem

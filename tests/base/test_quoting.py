@@ -1,7 +1,5 @@
 """A printed command runs with the same words."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

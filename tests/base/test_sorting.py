@@ -1,7 +1,5 @@
 """Sorting in steps gives the same result as ``sorted``, and every step is short."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

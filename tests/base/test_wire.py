@@ -1,7 +1,5 @@
 """The hand-written parts of protobuf's wire format, compared with protobuf itself."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

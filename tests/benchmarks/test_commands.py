@@ -1,7 +1,5 @@
 """The command lines of the benchmarks, the order of the measurements, and the folder for data."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The part ``go_tests``: what its figures include, and a quick run of it."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The machine's limits, which the servers are compared with."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Which results are plotted."""
 
-from __future__ import annotations
-
 from benchmarks.plot import select
 from benchmarks.readings import Better, Series
 

@@ -1,7 +1,5 @@
 """How readings are grouped and compared."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.readings import Better, Ratio, Reading, Series, collect, quotient, tables

@@ -1,7 +1,5 @@
 """The Markdown page and the JSON document of a run."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

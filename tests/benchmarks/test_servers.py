@@ -1,7 +1,5 @@
 """The resources of a server's process."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The soak notices each kind of loss."""
 
-from __future__ import annotations
-
 import argparse
 
 import pytest

@@ -1,7 +1,5 @@
 """The load generator with TLS, and the part that uses it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

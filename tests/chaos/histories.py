@@ -4,8 +4,6 @@ Each request takes effect at a tick of its own; it is sent some time before that
 so that requests overlap as much as a test likes.  Nothing here knows how the checkers work.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 

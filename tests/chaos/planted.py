@@ -1,7 +1,5 @@
 """rusd with a planted bug: ``python planted.py BUG FLAGS``.  The bugs work in the compiled build too."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

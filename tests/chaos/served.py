@@ -1,7 +1,5 @@
 """A server in the test's own event loop.  Use it with ``autojump_clock``, so that no call times out."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

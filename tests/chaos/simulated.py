@@ -4,8 +4,6 @@ The run, the scene, the clients and the checks are those of ``rusd chaos``, and 
 Only processes, sockets and disks are replaced.  A seed gives the same history each time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Finding and building the reference etcd, with a Go that only pretends to build."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``rusd chaos --generate-scripts``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

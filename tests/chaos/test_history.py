@@ -1,7 +1,5 @@
 """A history survives being written and read; a damaged file is distinguished from a truncated one."""
 
-from __future__ import annotations
-
 import io
 import json
 

@@ -1,7 +1,5 @@
 """The model responds as etcd does, and can undo its changes."""
 
-from __future__ import annotations
-
 import copy
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Each of these faults finds a planted bug that all the other faults miss."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """A seed always gives the same schedule, within its bounds.  Every fault appears in some schedule."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A seed determines the clients' requests, and the workloads pass every check on a correct server."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

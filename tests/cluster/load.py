@@ -5,8 +5,6 @@ one.  A put that got no response may still be applied at any later time, so its 
 and is not checked at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Helpers that wait for clusters of real processes, and check them at the end."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """As in etcd, a gofail sleep blocks only the work that reaches its failpoint."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """What clients see while the leader is paused, cut off or replaced, as they do on etcd."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from functools import partial
 

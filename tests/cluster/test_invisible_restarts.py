@@ -9,8 +9,6 @@ These differences are excepted, because etcd has them too:
 * The hashes of earlier compactions are forgotten.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

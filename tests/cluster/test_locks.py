@@ -1,7 +1,5 @@
 """The Lock service in a cluster with faults."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Long jobs finish while the load continues, and long reads survive a snapshot from the leader."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing

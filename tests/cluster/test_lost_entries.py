@@ -1,7 +1,5 @@
 """A member that lost entries after it had acknowledged them."""
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import MockClock
 

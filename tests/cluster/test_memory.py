@@ -7,8 +7,6 @@ are written and the history is compacted.
 ``RUSD_TEST_GONE_SECONDS`` sets how long the peer is down.  Use 600 for a thorough run.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

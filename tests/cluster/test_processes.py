@@ -4,8 +4,6 @@ Speeds are printed (``pytest -s``) but never checked, because machines differ an
 time.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

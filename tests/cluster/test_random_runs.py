@@ -1,7 +1,5 @@
 """Clusters of complete servers survive random faults, and an operator's random scripts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

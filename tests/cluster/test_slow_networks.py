@@ -1,7 +1,5 @@
 """Members on slow links, and on links where only one side can open connections."""
 
-from __future__ import annotations
-
 import math
 import random
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Snapshots for lagging members, which must catch up despite faults and while writes continue."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager

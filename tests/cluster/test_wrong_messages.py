@@ -1,7 +1,5 @@
 """Messages that no correct member sends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

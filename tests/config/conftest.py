@@ -1,7 +1,5 @@
 """Fixtures that parse a configuration, shared by the tests in this folder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """URLs, the initial cluster, and ports that are known only after binding."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The command line follows the rules of Go's flag package, and has the same error messages."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

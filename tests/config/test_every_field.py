@@ -4,8 +4,6 @@ These tests inspect the source to see whether a setting is used, so a new flag c
 used if a module outside :mod:`rusd.config` reads it from a ``config``, other than to log it.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Setups that were written for etcd 3.4 and 3.5 start, with a warning for each flag that 3.7 has dropped."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """The flags and their defaults match etcd 3.7.5's, as listed in ``flags.txt``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

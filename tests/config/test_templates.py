@@ -1,7 +1,5 @@
 """Templates often cover several etcd versions, and leave values empty.  etcd 3.7.4 accepts all of these."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

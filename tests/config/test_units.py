@@ -1,7 +1,5 @@
 """A number that is written with a unit is refused, and the error names the unit of its flag."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.config.conftest import Refuse

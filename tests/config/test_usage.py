@@ -1,7 +1,5 @@
 """What ``rusd help`` suggests for a word that is not a command."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.config.usage import unknown_topic

@@ -1,7 +1,5 @@
 """Which settings are refused, corrected or warned about."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.base.logs import make_logger

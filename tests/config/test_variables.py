@@ -1,7 +1,5 @@
 """ETCD_* variables stand in for flags."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,7 +1,5 @@
 """The configuration file, which is YAML or JSON and replaces all flags and variables."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.config import FLAGS, UsageError, parse

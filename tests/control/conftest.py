@@ -1,7 +1,5 @@
 """Fixtures for tests that run against a server, a cluster and the proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

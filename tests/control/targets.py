@@ -1,7 +1,5 @@
 """The targets of fault injection (a server, a cluster and the proxy), and gRPC and JSON clients for them."""
 
-from __future__ import annotations
-
 import base64
 import inspect
 import json

@@ -1,7 +1,5 @@
 """A client is identified by the address that it connects to."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import urllib.request

@@ -1,7 +1,5 @@
 """The HTTP API of ``rusd --control``."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import signal

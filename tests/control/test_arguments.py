@@ -1,7 +1,5 @@
 """Invalid arguments raise an error that explains the fix."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

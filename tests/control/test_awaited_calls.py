@@ -1,7 +1,5 @@
 """Waiting for a program's calls."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """Restoring a server from a backup, which rolls its revision back."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

@@ -1,7 +1,5 @@
 """Crash points: gofail's language, its HTTP interface, and a process that dies."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import re

@@ -1,7 +1,5 @@
 """Checkpoints of much data."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

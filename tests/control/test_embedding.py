@@ -1,7 +1,5 @@
 """Using the parts of the control API in a program that serves calls or commands itself."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

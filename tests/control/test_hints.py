@@ -1,7 +1,5 @@
 """Hints for faults that may have tested nothing."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

@@ -1,7 +1,5 @@
 """Decoding Kubernetes objects, and showing them by name in the timeline."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Listing leases, and expiring some of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb import rpc_pb2, v3election_pb2, v3lock_pb2

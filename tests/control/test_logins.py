@@ -1,7 +1,5 @@
 """Logins that expire, and the test's own commands under access control."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import queue

@@ -1,7 +1,5 @@
 """A fault that hits nothing fails the test."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Faults look up the clients' programs only for the page, because that scans all sockets."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A streamed range is subject to faults, and is recorded, like any other read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import AsyncMock, Mock

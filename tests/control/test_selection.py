@@ -1,7 +1,5 @@
 """Faults hit the calls that a test selects, and no others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Test commands that a server can't execute immediately."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

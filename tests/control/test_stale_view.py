@@ -1,7 +1,5 @@
 """A client that is cut off learns nothing newer than the beginning of its outage."""
 
-from __future__ import annotations
-
 import itertools
 
 import grpc

@@ -1,7 +1,5 @@
 """Watchers that lag, and watches that break."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

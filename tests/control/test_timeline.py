@@ -1,7 +1,5 @@
 """The timeline of calls, events, ended leases and test actions, and its output formats."""
 
-from __future__ import annotations
-
 import gc
 import json
 import re

@@ -8,8 +8,6 @@ Every third kill is followed by another while the server is still recovering.
 etcd.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -6,8 +6,6 @@ be applied completely or not at all.  All keys except one belong to a single wri
 known in advance.  Every value is unique, so a request that is applied twice would be noticed.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

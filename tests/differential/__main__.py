@@ -5,8 +5,6 @@ come from random users with random permissions.  ``RUSD_TEST_SERVER=etcd`` compa
 case no difference at all is allowed.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

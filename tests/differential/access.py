@@ -4,8 +4,6 @@ Most requests come from :class:`~tests.differential.generator.Generator`.  Each 
 which may no longer be valid, with a token that was never issued, or without a token.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

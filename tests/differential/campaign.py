@@ -1,7 +1,5 @@
 """One differential run: the steps and watchers of a seed, on both servers."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

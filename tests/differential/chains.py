@@ -3,8 +3,6 @@
 This module encodes the certificates itself, because libraries refuse to write most of the odd ones.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import ipaddress

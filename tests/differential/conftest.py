@@ -1,7 +1,5 @@
 """Pairs of servers for the differential tests."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable

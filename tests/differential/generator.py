@@ -8,8 +8,6 @@ There are few keys, so that requests affect each other, and they contain bytes t
 Nothing depends on time: leases are long, and no step waits for a clock.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

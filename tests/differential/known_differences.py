@@ -7,8 +7,6 @@ The other bugs in docs/reference/compatibility.md depend on the servers' state. 
 of them explicitly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -9,8 +9,6 @@ single call.  The others test what a single call can't: a client that waits for 
 election's observer sees, or a revision that is too large for one watch response.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterator

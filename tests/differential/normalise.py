@@ -4,8 +4,6 @@ etcd leaves these unspecified: the order of equal elements after a sort, the ord
 order of leases, a lease's remaining seconds, and the storage fields of Status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The two servers of a differential run, and the comparison of their responses."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 :mod:`tests.differential.generator` generates them, and :mod:`tests.differential.lockstep` runs them.
 """
 
-from __future__ import annotations
-
 import attrs
 from google.protobuf.message import Message
 

@@ -3,8 +3,6 @@
 ``python -m tests.differential --access`` runs more of them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A generated certificate is valid for the same hosts as etcd's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """How a large watch backlog is split into messages, which matters because clients limit their size."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from base64 import b64encode

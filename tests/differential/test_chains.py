@@ -1,7 +1,5 @@
 """rusd and etcd accept the same certificate chains from clients, incoming peers and outgoing peers."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import selectors

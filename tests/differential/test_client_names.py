@@ -1,7 +1,5 @@
 """The JSON gateway with both access control and client certificates."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

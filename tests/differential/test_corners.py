@@ -1,7 +1,5 @@
 """Requests that crash a real etcd.  The generator avoids them, so they are tested on rusd only."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from etcdpb import rpc_pb2

@@ -1,7 +1,5 @@
 """Each of the test kit's faults looks to a client like a real etcd in that state."""
 
-from __future__ import annotations
-
 import os
 import queue
 import signal

@@ -3,8 +3,6 @@
 Times, sizes and random ids are left out of the comparison.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import time

@@ -9,8 +9,6 @@ has yet to remove, unless the compaction keeps nothing at all.  In that case, et
 progress of the removal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Plain HTTP on both ports: the same status, headers and body for every path and method."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import urllib.request

@@ -1,7 +1,5 @@
 """Unusual requests, as people and odd clients write them: paths, headers, framing and JSON."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -4,8 +4,6 @@ A script is a list of steps, and a step's commands run without a pause.  The fir
 leader.  Each step ends with the expected state: ``up``, ``down``, or ``only rusd`` if only rusd is up.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.members import member_processes

@@ -1,7 +1,5 @@
 """Find the size at which a request is too large, for both of etcd's limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import grpc

@@ -1,7 +1,5 @@
 """``/metrics``: both servers count the same requests alike."""
 
-from __future__ import annotations
-
 import json
 import re
 import urllib.request

@@ -1,7 +1,5 @@
 """A client certificate without a common name, with access control: every method responds like etcd's."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compare periodic progress notifications: which watchers get them, and with which revision."""
 
-from __future__ import annotations
-
 from etcdpb import rpc_pb2
 from tests.differential.conftest import Pair
 from tests.support.client import WatchStream

@@ -3,8 +3,6 @@
 ``python -m tests.differential`` runs more of them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

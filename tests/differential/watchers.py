@@ -6,8 +6,6 @@ each server, the *oracle*, sees every event from the start.  Its events determin
 must receive, and therefore when that watcher is complete.  This also checks each server independently.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from etcdpb import kv_pb2, rpc_pb2

@@ -5,8 +5,6 @@ timing: a watcher that is still reading history when that history is compacted m
 :meth:`Watching.settle` and :meth:`Watching.catch_up` do the waiting.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial

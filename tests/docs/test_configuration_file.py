@@ -1,7 +1,5 @@
 """Run the configuration file of the manual on rusd and on etcd."""
 
-from __future__ import annotations
-
 import re
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """Check the references of flags, commands and metrics against the code."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

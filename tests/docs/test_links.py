@@ -1,7 +1,5 @@
 """Check the links in the documentation: files, headings, and names in the code."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """Check that the tests in docs/reference/raft-rules.md fail without the rules that they are listed for."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import subprocess

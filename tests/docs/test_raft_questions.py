@@ -1,7 +1,5 @@
 """Run the scripts in docs/raft-questions.md.  test_links.py checks that the linked methods exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

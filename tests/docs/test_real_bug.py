@@ -1,7 +1,5 @@
 """The search that the README shows: a bug of go-zero 1.6.0, which also occurs on a real etcd."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

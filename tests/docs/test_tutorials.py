@@ -10,8 +10,6 @@ A tutorial has three kinds of blocks:
 Each step is a separate test, because some commands take half a minute.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

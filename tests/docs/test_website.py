@@ -1,7 +1,5 @@
 """Build the documentation's website.  The build itself checks all links between its pages."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

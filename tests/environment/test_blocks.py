@@ -1,7 +1,5 @@
 """The copy-on-write contents of in-memory files."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from copy import deepcopy

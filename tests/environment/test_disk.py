@@ -1,7 +1,5 @@
 """Syncs on the real disk, and on macOS with its system calls faked."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

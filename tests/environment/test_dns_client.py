@@ -1,7 +1,5 @@
 """Lookups that follow the rules of Go's resolver, against a name server on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import socketserver

@@ -1,7 +1,5 @@
 """Real listening sockets."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

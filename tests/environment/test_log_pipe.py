@@ -1,7 +1,5 @@
 """A log whose reader has stopped reading."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

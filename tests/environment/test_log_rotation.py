@@ -1,7 +1,5 @@
 """Rotating log files when they are full."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import re

@@ -1,7 +1,5 @@
 """How an in-memory disk with ``can_crash=False`` differs from one that can lose power."""
 
-from __future__ import annotations
-
 from rusd.environment.memory import MemoryDisk
 
 

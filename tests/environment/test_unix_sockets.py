@@ -1,7 +1,5 @@
 """Real Unix sockets."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import closing

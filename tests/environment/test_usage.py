@@ -1,7 +1,5 @@
 """How much memory the process may use."""
 
-from __future__ import annotations
-
 import mmap
 import resource
 import sys

@@ -23,8 +23,6 @@ with a key of the v2 API.
 two were killed before a put of ``uncommitted``.
 """
 
-from __future__ import annotations
-
 import posixpath
 import zipfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reading a stopped etcd whose log has entries that aren't in its database."""
 
-from __future__ import annotations
-
 import json
 
 import google_crc32c

@@ -1,7 +1,5 @@
 """The descriptors match etcd's public API exactly, as ``api.txt`` lists it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The checked-in modules are what the generator produces from the checked-in protos."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

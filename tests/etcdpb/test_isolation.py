@@ -3,8 +3,6 @@
 Each test runs in its own process, because a descriptor pool can't be emptied.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The recipes in examples/recipes keep their guarantees in every order of calls, and with every fault."""
 
-from __future__ import annotations
-
 import gc
 from importlib import import_module
 from pathlib import Path

@@ -4,8 +4,6 @@ It attacks for the given time, and reconnects whenever the server closes the con
 prints how many connections it made and how many bytes it sent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -4,8 +4,6 @@ In each test, one connection misbehaves while another keeps writing and reading.
 is closed for the right reason and the second notices nothing.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

@@ -3,8 +3,6 @@
 Each connection sends the first message of a handshake and then nothing more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -4,8 +4,6 @@ The server's clock stands still in these tests, so a call that had to wait for s
 ``tests/interop/test_large_messages.py`` has similar loads from other projects' clients.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import struct

@@ -1,7 +1,5 @@
 """Clients that are too slow or have vanished are timed out, and other clients don't notice."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Callable, Iterator

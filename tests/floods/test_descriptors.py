@@ -1,7 +1,5 @@
 """More connections, across all listeners, than the process may have open files."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Floods of frames: each gets its own connection closed with a reason, and other clients don't notice."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 

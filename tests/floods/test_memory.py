@@ -3,8 +3,6 @@
 The server's budget is made small, so that the tests can fill it.
 """
 
-from __future__ import annotations
-
 import gzip
 import zlib
 from typing import Any

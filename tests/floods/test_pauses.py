@@ -1,7 +1,5 @@
 """Clients that stop reading for a while, as in a debugger.  etcd keeps their connections."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.floods.conftest import FRAMES, WATCH, Arena, Attacker, MakeArena, request, watch_create

@@ -3,8 +3,6 @@
 The figures are printed (``pytest -s``).  The assertions leave a margin for a busy machine.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """Clients that disconnect at any point in an exchange leave no logged error and no connection behind."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -4,8 +4,6 @@ It checks that no exception escapes, that each call ends exactly once and with a
 call leaves no stream or deadline behind.
 """
 
-from __future__ import annotations
-
 import gzip
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """A fake network layer for :mod:`tests.fuzz.call_server`.  It records requests and sends long responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rusd.rpc.grpc import LongAnswer, StatusError

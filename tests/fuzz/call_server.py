@@ -1,7 +1,5 @@
 """The server side of :mod:`tests.fuzz.calls`: handlers of every kind, and a client that writes frames."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 from typing import Any, Final

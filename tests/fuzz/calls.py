@@ -15,8 +15,6 @@ The target checks that:
 * A handler that waits for a flow-control window continues when the window opens.
 """
 
-from __future__ import annotations
-
 import struct
 
 from tests.fuzz.answers import run_client

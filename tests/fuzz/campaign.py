@@ -20,8 +20,6 @@ its traceback.  To repeat it::
     python -c 'from tests.fuzz.targets import TARGETS; TARGETS["frames"].run(bytes.fromhex("…"))'
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import fnmatch

@@ -5,8 +5,6 @@ valid.  The file must be rejected with a :class:`~rusd.etcd_files.bbolt.Database
 with a state that survives saving and loading it again.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

@@ -3,8 +3,6 @@
 Like most clients, it indexes everything it can, so the decoder's dynamic table is always in use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final

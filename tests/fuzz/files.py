@@ -8,8 +8,6 @@ valid checksums but arbitrary content.  The target checks that:
 * Damage that a checksum can detect is never mistaken for data.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

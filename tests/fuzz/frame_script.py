@@ -3,8 +3,6 @@
 The instructions also let the host, which uses the connection's API, act between two frames.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from typing import TYPE_CHECKING, Final

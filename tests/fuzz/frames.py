@@ -13,8 +13,6 @@ The target checks that:
 * Buffers stay within their bounds, and ``check()`` always passes.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from rusd.rpc.http2 import Connection, FloodLimits, Role, Settings

@@ -10,8 +10,6 @@ bytes, or is made by the library's encoder and then possibly damaged.  The targe
 One known difference ends the comparison: rusd rejects integers that take more than five bytes.
 """
 
-from __future__ import annotations
-
 import hpack
 
 from rusd.rpc.http2.errors import ConnectionViolationError, ErrorCode

@@ -1,7 +1,5 @@
 """The host in :mod:`tests.fuzz.frames`, which handles a connection's events as the gRPC layer would."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.rpc.http2 import Connection

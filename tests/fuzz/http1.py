@@ -4,8 +4,6 @@ Whatever is sent and however it is split, the worst outcome must be a closed con
 only complete requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Final
 

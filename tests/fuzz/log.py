@@ -6,8 +6,6 @@ entry from its bytes, and applies it in one go.  Both must reach the same result
 part of a change may be visible before all of it is.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Drive long responses step by step without Trio, so that anything can happen between two steps."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Awaitable, Callable, Generator, MutableSet
 from contextlib import AbstractAsyncContextManager, nullcontext

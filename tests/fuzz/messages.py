@@ -5,8 +5,6 @@ keys and leases, so that requests affect each other.  Numbers are at the ends of
 current revision, and enum values may be undefined.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

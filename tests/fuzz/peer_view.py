@@ -12,8 +12,6 @@ The peer's settings apply from the connection's acknowledgement on (section 6.5.
 exact.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict, deque
 from collections.abc import Mapping

@@ -10,8 +10,6 @@ The first byte chooses one of these.  The target checks that:
 * A call is refused if it comes from another cluster or a removed member, or is addressed to another server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final
 

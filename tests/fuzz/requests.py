@@ -18,8 +18,6 @@ The target checks that:
 * All ``check()`` methods pass.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The sizes with which the fuzz targets run rusd."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 

@@ -4,8 +4,6 @@ Seeds are inputs of the targets, so they start with the bytes that choose a targ
 keywords are libFuzzer's dictionary.
 """
 
-from __future__ import annotations
-
 import gzip
 import struct
 from collections.abc import Callable

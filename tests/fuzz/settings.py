@@ -4,8 +4,6 @@ The only allowed outcomes are a configuration, a :class:`~rusd.config.UsageError
 code, or a request to print something.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.config import Config, ExitRequest, UsageError, check_unique, listed_members, parse

@@ -5,8 +5,6 @@ modes read each decision from one or a few of those bytes, and get zeros at the 
 input is a short test, not an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypeVar
 

@@ -5,8 +5,6 @@ as "reset the stream".  Some run with tiny limits, to reach the code for large d
 breaks each rule on purpose, to test the targets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Run each target under hypothesis for a few seconds.  ``campaign.py`` runs them for longer."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st

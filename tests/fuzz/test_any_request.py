@@ -4,8 +4,6 @@ Unlike the byte-driven target, these strategies know which requests are interest
 ids, undefined enum values, empty or unbounded ranges, and transactions nested up to every limit.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

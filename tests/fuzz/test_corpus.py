@@ -1,7 +1,5 @@
 """Inputs that once found a bug, or that reach many branches, are run every time."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.fuzz.seeds import SEEDS

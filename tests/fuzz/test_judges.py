@@ -1,7 +1,5 @@
 """Tests of the fuzz targets' own checks: each broken rule is caught."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 import zlib

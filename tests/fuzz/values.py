@@ -1,7 +1,5 @@
 """Fuzz gRPC's value parsers: any bytes give a value or a StatusError, and values survive a round trip."""
 
-from __future__ import annotations
-
 from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.grpc.framing import MessageReader, decompress, frame
 from rusd.rpc.grpc.metadata import decode_binary, decode_timeout, encode_binary, encode_timeout

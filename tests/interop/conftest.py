@@ -1,7 +1,5 @@
 """Fixtures for the interoperability tests: a server, and clients in other languages."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -5,8 +5,6 @@ Versions, member ids, raft terms and revisions are the same on both servers (see
 that the server chose, sizes, raft indexes, durations, and a lease's remaining TTL.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

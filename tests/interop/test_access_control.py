@@ -1,7 +1,5 @@
 """All auth, user and role commands of etcdctl, allowed and refused, on etcd and on the server under test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

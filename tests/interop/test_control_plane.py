@@ -1,7 +1,5 @@
 """A real Kubernetes control plane does its work on a cluster whose members are killed in turn."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor

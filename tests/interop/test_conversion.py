@@ -1,7 +1,5 @@
 """Running rusd on data directories written by a real etcd or by etcdutl."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from functools import partial

@@ -3,8 +3,6 @@
 Scripts depend on its output, so the output must be the same, including errors and exit codes.
 """
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The explorer finds the bug in each program in examples/explore, and none in its fixed version."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

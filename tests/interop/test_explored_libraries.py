@@ -1,7 +1,5 @@
 """The explorer finds known bugs in python-etcd3, etcd3gw and tooz, which also occur on a real etcd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The faults of ``rusd fault-proxy`` in front of a real etcd, as etcdctl sees them."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

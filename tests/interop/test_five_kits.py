@@ -4,8 +4,6 @@ Each kit is read from its code: Python's signatures, the responses of running se
 others.  A *feature* is a command such as "hold", or an argument such as "hold(times)".
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """The JSON gateway with third-party clients: etcd3gw's test suite, and a web page in Chromium."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

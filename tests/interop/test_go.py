@@ -1,7 +1,5 @@
 """Go: etcd's own clientv3 and its recipes, from the small module next to this file."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

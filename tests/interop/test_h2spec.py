@@ -14,8 +14,6 @@ Against a whole server, three more cases fail:
     speaks.  It gets "400 Bad Request" before it is closed, and h2spec can't read that.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ These tests belong to the Go module ``k8s.io/apiserver``, and start an etcd insi
 run here in a copy of the module, in which ``kubernetes/server.go`` starts the server under test instead.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

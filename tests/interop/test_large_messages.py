@@ -5,8 +5,6 @@ the same connection.  It fails on an error, a wrong value or a lost lease.  etcd
 connection", because HTTP/1.1 needs one for each concurrent call.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import contextmanager

@@ -12,8 +12,6 @@ A small program in each language reads commands as JSON lines, and answers each 
 ============  =========================================================================
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

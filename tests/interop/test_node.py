@@ -1,7 +1,5 @@
 """Node: the npm package etcd3, which uses grpc-js."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

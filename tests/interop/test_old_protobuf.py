@@ -1,7 +1,5 @@
 """rusd together with python-etcd3 and the oldest protobuf that it supports."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

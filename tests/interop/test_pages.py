@@ -7,8 +7,6 @@ The README, the installation and the opening of the chaos guide are pasted by a 
 rusd.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

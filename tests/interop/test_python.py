@@ -1,7 +1,5 @@
 """Python clients: etcd3 and aetcd from PyPI, each in its own environment, and purerpc's stubs."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

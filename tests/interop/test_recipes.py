@@ -1,7 +1,5 @@
 """The recipes of docs/testing/recipes.md pass for a correct program, and fail for one with the usual bug."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Snapshots that move between rusd and a real etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

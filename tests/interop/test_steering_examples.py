@@ -1,7 +1,5 @@
 """The examples in Go and Rust.  ``test_vendored_node.py`` and ``test_vendored_java.py`` run others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Those in Python run as a project that has only rusd and its clients.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 To these clients, the error from :meth:`rusd.testing.Etcd.fail` must look like a real etcd cluster's.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Who may use a server with certificates: the same clients get the same results from rusd and from etcd."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The files of ``rusd vendor go`` and ``rusd vendor node`` leave a project's linters and package alone."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

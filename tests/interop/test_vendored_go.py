@@ -1,7 +1,5 @@
 """A maintainer runs ``rusd vendor go``, and a contributor without rusd runs ``go test ./...``."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The helper from ``rusd vendor node``, under each test runner, and the example that uses it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

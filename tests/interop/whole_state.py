@@ -4,8 +4,6 @@
 ``before.items() ^ after.items()``, which has only the differences.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """New content has a new format version: in the tables, in files, and between members."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

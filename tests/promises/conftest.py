@@ -1,7 +1,5 @@
 """Random runs that check the guarantees of etcd's API.  They can find bugs that etcd has too."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.task_order import seed_task_order

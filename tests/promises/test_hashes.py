@@ -1,7 +1,5 @@
 """Equal data gives equal hashes, so a healthy cluster raises no alarm."""
 
-from __future__ import annotations
-
 from etcdpb import rpc_pb2
 from tests.promises.world import running_world
 

@@ -1,7 +1,5 @@
 """At most one lease holds a lock, or leads an election."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """On every member, the most recent grant for a range determines the user's access to it."""
 
-from __future__ import annotations
-
 import trio
 
 from etcdpb import rpc_pb2

@@ -1,7 +1,5 @@
 """A linearizable call sees every change that was acknowledged before it started."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import trio

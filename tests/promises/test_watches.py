@@ -1,7 +1,5 @@
 """A watcher that resumes after any message gets each event once, and only whole revisions."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 
 import trio

@@ -1,7 +1,5 @@
 """An in-memory cluster whose members take turns to lag, and its clients' random writes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

@@ -5,8 +5,6 @@ makes every node an instance of that class, to show which tests notice.  The
 classes are those of :mod:`rusd.teaching.learn.mutants`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 import rusd.raft

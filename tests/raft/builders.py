@@ -1,7 +1,5 @@
 """Single nodes in a given state, and the messages that reach them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ The servers are named by letters, and ``a`` has the id 1.  The cluster checks th
 each step, and counts the broken ones in ``violations``.
 """
 
-from __future__ import annotations
-
 from rusd.raft import Node, Role
 from rusd.teaching.learn.cluster import Cluster
 

@@ -1,7 +1,5 @@
 """What keeps a healthy leader in office, and how it steps down by itself: thesis 9.6, 4.2.3, 6.2, 3.10."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Step-by-step scenarios with whole clusters.  ``tests/simulation`` runs clusters under random faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.raft import Node, Role

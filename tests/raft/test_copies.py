@@ -1,7 +1,5 @@
 """Pickling and copying the classes of rusd.raft.  ``.ci/run`` repeats these tests in the compiled build."""
 
-from __future__ import annotations
-
 import copy
 import enum
 import pickle

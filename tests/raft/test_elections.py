@@ -1,7 +1,5 @@
 """Leader election: each test shows one sentence of the paper or the thesis, with its section."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

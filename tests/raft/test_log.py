@@ -1,7 +1,5 @@
 """The log's tail in memory: reading, truncating, the marks of the disk, trimming."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.raft import Entry, InvariantViolation, Log

@@ -1,7 +1,5 @@
 """Hypothesis drives a cluster: it searches for a schedule that breaks safety, and shrinks what it finds."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from hypothesis import HealthCheck, settings

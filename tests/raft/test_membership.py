@@ -1,7 +1,5 @@
 """Configurations: thesis chapter 4, one rule at a time."""
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import Any

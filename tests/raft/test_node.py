@@ -1,7 +1,5 @@
 """The node as its owner sees it: a quorum of one, and the ready / persisted contract."""
 
-from __future__ import annotations
-
 import ast
 import random
 import re

@@ -1,7 +1,5 @@
 """Pairs of entries, which no other entry may separate."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.raft import Entry, EntryType, MessageType, Node, NotLeader, encode_configuration

@@ -1,7 +1,5 @@
 """How a leader brings each peer up to date: figure 7, the flow of appends, snapshots (§7)."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Majority arithmetic, as tables."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """ReadIndex: thesis 6.4, step by step."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

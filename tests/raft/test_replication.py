@@ -1,7 +1,5 @@
 """Log replication: the leader's and the follower's side (§5.3), and figure 8 (§5.4.2)."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.raft import (

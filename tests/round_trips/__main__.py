@@ -1,7 +1,5 @@
 """Measure the round trips of rusd or etcd, and write them to ``table.txt``."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from pathlib import Path

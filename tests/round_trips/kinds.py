@@ -1,7 +1,5 @@
 """The kinds of calls whose round trips are counted.  Each one is a row of ``table.txt``."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial

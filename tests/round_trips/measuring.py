@@ -4,8 +4,6 @@ Links between members have a delay, and clients' links have none.  So a call's d
 round-trip time, is the number of round trips that the client waited for.
 """
 
-from __future__ import annotations
-
 import base64
 import enum
 import itertools

@@ -1,7 +1,5 @@
 """The rows of ``table.txt`` in which rusd needs more round trips than etcd, and why."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.round_trips.measuring import CALLS, Cell, Setup

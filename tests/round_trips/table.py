@@ -1,7 +1,5 @@
 """Reads and writes ``table.txt``."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 from pathlib import Path

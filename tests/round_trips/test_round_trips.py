@@ -1,7 +1,5 @@
 """A call needs no more round trips between members than on etcd, unless a documented promise needs them."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.servers import Subject

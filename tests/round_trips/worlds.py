@@ -1,7 +1,5 @@
 """Clusters whose members are far apart: one in memory, and one of real processes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """``rusdutl wal dump`` while a server changes the log."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing

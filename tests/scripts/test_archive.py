@@ -1,7 +1,5 @@
 """A release's archive.  These tests pack the pure Python wheel, because compiling takes minutes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

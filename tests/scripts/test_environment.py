@@ -3,8 +3,6 @@
 A fake Python records how it is called, so that nothing is downloaded.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The floors for branch coverage."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The commands of the archive, with a stand-in for the archive's Python."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

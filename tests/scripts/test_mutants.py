@@ -1,7 +1,5 @@
 """The command for mutation testing, on a tiny project.  CI has no mutmut, so its mutants are left out."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The notes of a release, and the check of its tag."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

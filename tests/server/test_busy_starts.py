@@ -3,8 +3,6 @@
 ``RUSD_CLUSTER_STARTS=500 scripts/test -m long tests/server/test_busy_starts.py`` sets the number of starts.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Reads, writes and restarts in a cluster, through any of its members."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from etcdpb import rpc_pb2

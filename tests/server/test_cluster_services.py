@@ -1,7 +1,5 @@
 """Leases, leadership and corruption checks in a cluster, through any of its members."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from itertools import product
 from typing import Any

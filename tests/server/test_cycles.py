@@ -4,8 +4,6 @@ A server process never frees a cycle that has survived one collection (:mod:`rus
 ``test_leftovers.py``, these tests also find cycles that consist only of a library's objects.
 """
 
-from __future__ import annotations
-
 import gc
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The size that counts against the quota survives a restart, and doesn't depend on the compactor."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Embedded servers: ``rusd.serve``, and the parts of a server that a test can control."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

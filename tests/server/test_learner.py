@@ -1,7 +1,5 @@
 """What a learner serves.  These tests also pass with ``RUSD_TEST_SERVER=etcd``."""
 
-from __future__ import annotations
-
 import hashlib
 import urllib.error
 import urllib.request

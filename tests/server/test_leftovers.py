@@ -5,8 +5,6 @@ connections get old.  So the objects of a connection must not form cycles when i
 without a garbage collector.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import struct

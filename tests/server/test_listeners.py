@@ -1,7 +1,5 @@
 """The addresses that a server listens on, and what each of them serves."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The log lines that scripts wait for.  These tests also pass with ``RUSD_TEST_SERVER=etcd``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which applied entries affect the tokens."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from etcdpb import rpc_pb2

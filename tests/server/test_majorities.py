@@ -1,7 +1,5 @@
 """The cluster is available while a majority of the listed voters is running, after any membership changes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Adding, promoting, moving and removing members in whole clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -6,8 +6,6 @@ twice, so there are snapshots, and entries after them in the log.
 ``format-1.zip`` was written by rusd 0.1.0, with ``older_data/write_format_1.py``.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import zipfile

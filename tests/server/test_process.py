@@ -1,7 +1,5 @@
 """A server that runs as a standalone process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

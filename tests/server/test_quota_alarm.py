@@ -1,7 +1,5 @@
 """A member raises NOSPACE when writes through other members exceed its own quota."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """How the commands exit on a signal, even as PID 1 in a container.  The server's statuses match etcd's."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

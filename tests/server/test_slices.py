@@ -4,8 +4,6 @@ Time slices are very short in these tests, so a few hundred keys need many of th
 entry, the test sends its own requests.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Warnings about slow requests."""
 
-from __future__ import annotations
-
 import contextlib
 import tracemalloc
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What clients see during a graceful shutdown.  The server's clock is frozen, so no deadline ends a wait."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

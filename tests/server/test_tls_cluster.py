@@ -1,7 +1,5 @@
 """Members that check each other's certificates."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """TLS flags that contradict each other, have no effect, or name files that can't be used."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

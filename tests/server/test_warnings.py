@@ -1,7 +1,5 @@
 """The warnings that runbooks search the log for.  Messages and fields match etcd 3.7.4's."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -3,8 +3,6 @@
 Each call succeeds first, on the same connection and stream, so that any cache has something to remember.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from functools import partial
 

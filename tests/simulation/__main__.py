@@ -6,8 +6,6 @@ event occurred, and a command that reproduces each failure. docs/internals/how-i
 read the code, start at world.py.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -7,8 +7,6 @@ so far.  In the report, a *truncation* means that a follower deleted conflicting
 lost only part of its unsynced data.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ Each request acts as a separate client, so any two requests may overlap.  Values
 is read identifies the request that wrote it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import attrs

@@ -1,7 +1,5 @@
 """Event counts of a run.  They show what was tested: a passing run without an election proves little."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 

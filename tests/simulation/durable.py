@@ -1,7 +1,5 @@
 """The simulation's own record of what a host has synced, which a restart must find on the disk."""
 
-from __future__ import annotations
-
 from rusd.member.storage import SnapshotMarker
 from rusd.member.storage.wal import Recovered
 from rusd.raft import HardState, Ready

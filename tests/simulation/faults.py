@@ -1,7 +1,5 @@
 """Run a schedule's decisions.  Each public method of :class:`Faults` is a request or a fault."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from typing import TYPE_CHECKING

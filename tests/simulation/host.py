@@ -1,7 +1,5 @@
 """A simulated machine: a disk that survives crashes, and a process that does not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

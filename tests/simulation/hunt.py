@@ -4,8 +4,6 @@ The search starts at seeds that were not used to tune the simulation, and prints
 counts as caught only when its expected property fails.  Other properties may fail on earlier seeds.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import sys

@@ -4,8 +4,6 @@ It must elect a leader in bounded time and few terms, serve requests, bring all 
 keep its leader.  All times are counted in ticks of the simulated cluster.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from rusd.member.replica.leadership import LATE_TICKS

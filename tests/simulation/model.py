@@ -6,8 +6,6 @@ which a history can be linearized.  So comparing with the model and with real ti
 check, and it costs one lookup per response.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import NamedTuple
 

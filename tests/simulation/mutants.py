@@ -5,8 +5,6 @@
 or watchers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence, Set
 
 import attrs

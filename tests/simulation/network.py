@@ -4,8 +4,6 @@ It is harsher than TCP, which delivers messages once and in order, or else break
 the one guarantee that rusd needs from a transport: a forwarded proposal arrives at most once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ In the server, these parts use threads, tasks and sockets.  Here they use the sc
 between their steps: a sync takes a while, and applying lags behind.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ The write loop, its outbox, the group commit and the leadership logic are the se
 killed at each crash point of the write loop, and before any other visible effect (:meth:`Process.effect`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import random

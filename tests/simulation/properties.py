@@ -1,7 +1,5 @@
 """The names of the properties that must always hold.  A :class:`Violation` names the one that failed."""
 
-from __future__ import annotations
-
 ELECTION_SAFETY = "election safety"
 """Figure 3: at most one leader can be elected in a given term."""
 

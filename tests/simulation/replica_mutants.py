@@ -3,8 +3,6 @@
 Most are the real method with one edit, so they follow the server's code when it changes.
 """
 
-from __future__ import annotations
-
 import inspect
 
 from rusd.member.replica import Core

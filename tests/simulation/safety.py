@@ -5,8 +5,6 @@ applied entry.  The checker keeps the history of the whole cluster for the whole
 anything from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The list, and the seed for the small random delays, fully determine a run.  So a
 and read.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

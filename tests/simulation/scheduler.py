@@ -1,7 +1,5 @@
 """Simulated time and randomness.  Nothing ever waits, because the clock jumps to the next event."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A simulated cluster that a test drives step by step, instead of following a random schedule."""
 
-from __future__ import annotations
-
 from rusd.raft import InvariantViolation, Message, MessageType
 from rusd.store.mvcc import Store
 from tests.simulation import properties

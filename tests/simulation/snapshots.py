@@ -1,7 +1,5 @@
 """The snapshots of one process: taking them, sending them to lagging followers, and installing them."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Each script runs twice: on a correct server, and on a mutant, whose follower returns a stale value.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation import properties

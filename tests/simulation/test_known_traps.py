@@ -4,8 +4,6 @@ The list comes from the track record of etcd's robustness tests, and from report
 implementations.  Each script runs twice: on a correct server, and on one with the bug.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

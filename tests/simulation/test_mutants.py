@@ -1,7 +1,5 @@
 """Each server that breaks a rule is caught by the property that belongs to that rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.hunt import FIRST_SEED, MAX_SEEDS, Catch, hunt

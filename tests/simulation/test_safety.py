@@ -1,7 +1,5 @@
 """The safety check for an entry that is only partly applied when a snapshot replaces it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Failing schedules are shrunk to the decisions that matter, and their trace is readable."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

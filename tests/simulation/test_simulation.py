@@ -5,8 +5,6 @@
 See :mod:`tests.simulation.world` for how the simulation works.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

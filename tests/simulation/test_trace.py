@@ -1,7 +1,5 @@
 """A simulated run can be played in the viewer, and its recording matches the servers' final state."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A readable record of a run: lines of text, and a recording that :mod:`rusd.teaching.viewer` plays."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ by revision.  A progress notification may report a revision only after all event
 After a compaction, a watcher may miss only the compacted events.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2

@@ -11,8 +11,6 @@ Start reading the simulation here.  :class:`World` connects these modules:
 * ``mutants`` break rules on purpose, and ``trace`` explains a failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

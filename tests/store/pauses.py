@@ -1,7 +1,5 @@
 """Measure the steps of a job without a clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

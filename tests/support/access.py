@@ -1,7 +1,5 @@
 """Users and roles for tests of access control."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from etcdpb import auth_pb2, rpc_pb2

@@ -1,7 +1,5 @@
 """Fixtures for a headless Chromium, driven by Playwright."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

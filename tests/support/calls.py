@@ -3,8 +3,6 @@
 Methods are called by name, such as ``"KV/Put"``.  Requests and responses are protobuf messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -5,8 +5,6 @@ can compare what really arrived.  Use ``Client.call("KV/Put", request)`` for una
 :class:`WatchStream` or :class:`Duplex` for streams.
 """
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable, Generator, Sequence

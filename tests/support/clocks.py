@@ -1,7 +1,5 @@
 """Trio clocks that hide stalls of the machine from a test."""
 
-from __future__ import annotations
-
 import time
 
 import trio

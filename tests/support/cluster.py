@@ -5,8 +5,6 @@ block is entered once all of them are serving.  The network and the disks are in
 no real time.
 """
 
-from __future__ import annotations
-
 import contextvars
 import random
 import re

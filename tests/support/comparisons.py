@@ -8,8 +8,6 @@ Usage: ``python -m tests.support.comparisons FILE…``.  It runs as a separate p
 process-wide settings, such as the garbage collector's.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

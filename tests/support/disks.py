@@ -1,7 +1,5 @@
 """A disk in memory that can become full."""
 
-from __future__ import annotations
-
 import errno
 import math
 from contextlib import closing

@@ -4,8 +4,6 @@ Its libraries take minutes to compile.  So .ci/run starts this file as a script 
 packages, and the file can import only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

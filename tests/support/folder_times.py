@@ -1,7 +1,5 @@
 """The option ``--folder-times``, which prints how long the tests of each folder took."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Give the mark ``full`` to the folders, files and functions that ``tests/full.txt`` lists."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Parse the declarations of the Go package ``rusdtest`` without Go.  This relies on gofmt's layout."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

@@ -5,8 +5,6 @@ test as failed and continues in a new process.  pytest's own ``faulthandler_time
 exempt the ``long`` tests, and for a Trio test it shows only the event loop.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import gc
 import os

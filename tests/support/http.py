@@ -1,7 +1,5 @@
 """A plain HTTP client for servers that run in the test's own event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

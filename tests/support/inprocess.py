@@ -5,8 +5,6 @@ unary call, and ``etcd.open("Watch/Watch")`` opens a stream.  The server's time 
 advances ``etcd.clock``, so nothing depends on the speed of the machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any

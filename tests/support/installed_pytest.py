@@ -1,7 +1,5 @@
 """Run pytest in a subprocess that finds rusd's plugin, as it would in a project that has installed rusd."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Invariants of a server and its state."""
 
-from __future__ import annotations
-
 from rusd.server.components import Components
 from rusd.store.state import StateMachine
 

@@ -1,7 +1,5 @@
 """Counts the work of the event loop, which unlike its time does not depend on the machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

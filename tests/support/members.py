@@ -1,7 +1,5 @@
 """A cluster of server processes, whose members can run different programs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

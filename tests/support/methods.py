@@ -1,7 +1,5 @@
 """All gRPC methods of a server, by names such as ``"KV/Put"``."""
 
-from __future__ import annotations
-
 import attrs
 from google.protobuf.message import Message
 

@@ -1,7 +1,5 @@
 """A reader of the manual who has just cloned rusd, is not root, and has only the system's Python."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Shorthands for the operations of a transaction."""
 
-from __future__ import annotations
-
 from etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 
 

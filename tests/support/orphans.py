@@ -1,7 +1,5 @@
 """Make child processes exit with their parent, even if the parent is killed."""
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Read the documentation's code samples, and compare the output that a page shows with the real output."""
 
-from __future__ import annotations
-
 import re
 
 _FENCE = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -4,8 +4,6 @@
 the first test that needs something waits for it, and that time does not count towards its timeout.
 """
 
-from __future__ import annotations
-
 import fcntl
 import functools
 import hashlib

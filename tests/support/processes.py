@@ -8,8 +8,6 @@ All servers advertise the same URLs, whichever ports they listen on.  Member and
 these URLs, so any two servers have the same ids, and their responses can be compared directly.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Iterator, Sequence

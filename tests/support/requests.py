@@ -1,7 +1,5 @@
 """Convert protobuf messages, which are easy to write in a test, to the server's decoded requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

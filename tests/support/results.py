@@ -1,7 +1,5 @@
 """Results of the state machine as text, so that tests can compare them."""
 
-from __future__ import annotations
-
 
 def describe(result: object) -> str:
     """Return the type of ``result`` and the values in it."""

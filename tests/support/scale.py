@@ -1,7 +1,5 @@
 """Reduce the server's size limits, so that a few keys exercise the code paths for millions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch

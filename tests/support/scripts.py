@@ -1,7 +1,5 @@
 """An operator's commands for a cluster of server processes."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2

@@ -1,7 +1,5 @@
 """Drive incremental work one step at a time, to count its pauses and inspect the state in between."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The options with which ``.ci/run`` leaves out the slowest tests, and those that it runs separately."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

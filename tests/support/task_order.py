@@ -1,7 +1,5 @@
 """Trio runs tasks that are ready in a random order.  A test that needs the same order each time seeds it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -7,8 +7,6 @@ The quick tests need only Python.  To enforce that, this module is also a pytest
 that asks for a program but has neither the mark ``full`` nor ``long``.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Count the work of Python code, for tests that must not depend on the speed of the machine."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """In random runs of the lessons and the lab, each explanation agrees with the state of its server."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """A blocking client, like those in the applications that are tested with rusd.testing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import grpc

@@ -1,7 +1,5 @@
 """Stand-ins for the timeline page and for a browser."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

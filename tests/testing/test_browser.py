@@ -1,7 +1,5 @@
 """``--open``, and the other ways in which commands give the timeline page's URL."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

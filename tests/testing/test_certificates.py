@@ -1,7 +1,5 @@
 """The files written by the certificate authority that tests and examples use."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from rusd.testing.certificates import Authority

@@ -1,7 +1,5 @@
 """``rusd.testing.Cluster``: members and links that fail, in real time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """``rusd cluster``: a cluster in one process, controlled over HTTP."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Crash points of ``rusd.testing.Cluster``."""
 
-from __future__ import annotations
-
 import contextlib
 
 import grpc

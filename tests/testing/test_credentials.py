@@ -1,7 +1,5 @@
 """``tls=True`` and ``auth=True``."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

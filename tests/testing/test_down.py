@@ -1,7 +1,5 @@
 """The "down" outage, during which the server is not running."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """``rusd.testing.Etcd``: a server for one test, whatever the test runs on."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

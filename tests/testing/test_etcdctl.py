@@ -1,7 +1,5 @@
 """``etcdctl`` in a user's command works with rusd's variables, with flags, and after another cluster."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from types import SimpleNamespace

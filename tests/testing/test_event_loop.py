@@ -1,7 +1,5 @@
 """Running Trio in its own thread."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Planning faults from the test's thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 

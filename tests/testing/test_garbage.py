@@ -1,7 +1,5 @@
 """Freeing stopped test servers without blocking the others."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

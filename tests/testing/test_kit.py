@@ -1,7 +1,5 @@
 """The fakes that ``rusd.testing`` offers for ``rusd.serve``."""
 
-from __future__ import annotations
-
 import trio
 from trio.testing import wait_all_tasks_blocked
 

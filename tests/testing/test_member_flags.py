@@ -1,7 +1,5 @@
 """Each server flag either takes effect in ``rusd cluster`` and ``rusd run``, or the user is told why not."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

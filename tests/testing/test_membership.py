@@ -1,7 +1,5 @@
 """Growing and shrinking a cluster."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

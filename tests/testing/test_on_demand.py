@@ -1,7 +1,5 @@
 """``rusd cluster --on-demand``: one process that starts a new server for each test."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The fixtures in a process that eventlet, gevent or pyfakefs has patched."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

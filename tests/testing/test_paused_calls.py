@@ -3,8 +3,6 @@
 With ``timeout=0``, only the hint tells whether ``wait_for_call`` has counted a call at once or in the end.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import queue

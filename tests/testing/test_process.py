@@ -1,7 +1,5 @@
 """``ServerProcess`` and ``EtcdProcess``, with scripts in place of etcd."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """``RealEtcd``: an etcd process, which a test uses like ``Etcd``."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

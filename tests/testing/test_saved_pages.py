@@ -1,7 +1,5 @@
 """``RUSD_TIMELINE_DIR`` with pytest and with a ``with`` block."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from unittest import SkipTest

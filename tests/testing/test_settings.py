@@ -1,7 +1,5 @@
 """Settings that a test passes as strings, and values that the command line would reject."""
 
-from __future__ import annotations
-
 import copy
 import re
 import urllib.error

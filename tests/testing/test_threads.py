@@ -1,7 +1,5 @@
 """The threads that test servers use."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """The live timeline page of the Python kit's servers."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """The timeline has each call that a client sent, whatever the fault, on rusd and on a real etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

@@ -1,7 +1,5 @@
 """On Windows, rusd says in one sentence that it can't run, and doesn't disturb pytest."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

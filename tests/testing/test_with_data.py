@@ -1,7 +1,5 @@
 """Direct key access, checkpoints and restarts, which work the same on a server, a cluster and a real etcd."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack

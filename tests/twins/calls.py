@@ -4,8 +4,6 @@ A kind of call is a request and a way to send it.  The requests are listed by me
 none is missing.  Each is harmless if it is applied.  Some calls begin before the fault, and wait through it.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import queue

@@ -1,7 +1,5 @@
 """The known differences between the kit's faults and their twins."""
 
-from __future__ import annotations
-
 import enum
 from fnmatch import fnmatchcase
 

@@ -5,8 +5,6 @@ Its *outcome* is the response or the error, and whether the call was applied.  O
 two servers are compared by how often each outcome occurs in many runs.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

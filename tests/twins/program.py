@@ -1,7 +1,5 @@
 """The Go program that experiences the faults.  ``tests/interop/go/twin/main.go`` explains its steps."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Reference etcd processes, and the real causes of faults: signals, a bad network, time and load."""
 
-from __future__ import annotations
-
 import base64
 import json
 import signal

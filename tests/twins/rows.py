@@ -1,7 +1,5 @@
 """A row of the table, and how to play its two sides."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 

@@ -7,8 +7,6 @@ A step with ``BRIEFLY`` shows that something does not happen, so a slow machine 
 All other steps wait for their result.
 """
 
-from __future__ import annotations
-
 from tests.twins.real import wait_until
 
 BRIEFLY = "patience=0.3"

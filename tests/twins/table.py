@@ -3,8 +3,6 @@
 :mod:`tests.twins.differences` says where the two differ.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 

@@ -5,8 +5,6 @@
 Each fault takes five minutes or more.  Run it on an idle machine, because the outcomes depend on timing.
 """
 
-from __future__ import annotations
-
 import sys
 from fnmatch import fnmatchcase
 

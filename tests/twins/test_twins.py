@@ -8,8 +8,6 @@ etcd's Go client (:mod:`.scenes`).
     scripts/test -m long tests/twins
 """
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

@@ -1,7 +1,5 @@
 """``rusd vendor``: which server it pins, and which files it writes."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json

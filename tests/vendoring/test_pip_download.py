@@ -1,7 +1,5 @@
 """The download of pip for a Python that has none, from a local index."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

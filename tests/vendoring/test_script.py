@@ -1,7 +1,5 @@
 """``rusd.sh`` with a stand-in for uv, so that nothing is downloaded."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Root installs into a shared cache, and another user runs that install."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -4,8 +4,6 @@ This folder is put on the member's ``PYTHONPATH``, so that Python runs ``sitecus
 module replaces the process's clocks with ones controlled by a file, which :class:`Clocks` writes.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

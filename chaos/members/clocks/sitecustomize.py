@@ -1,7 +1,5 @@
 """Runs inside a member, and skews its clocks according to the file ``CHAOS_CLOCK`` (see ``__init__.py``)."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -4,8 +4,6 @@ A history can't hold this many changes, so the scenario compares all reads with 
 (:mod:`.model`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from functools import partial

@@ -3,8 +3,6 @@
 A job raises :class:`CallError` if a call fails, and fails the scenario if a response contradicts the model.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """All long jobs at once, while large writes continue and members are paused and killed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 import trio

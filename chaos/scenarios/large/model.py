@@ -4,8 +4,6 @@ The keys come in blocks, and each write changes a whole block.  So a revision ta
 however many keys it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import NamedTuple

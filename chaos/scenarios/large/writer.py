@@ -1,7 +1,5 @@
 """The client that makes all writes: large transactions, prefix deletes and lease revocations."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

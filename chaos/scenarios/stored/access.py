@@ -1,7 +1,5 @@
 """Users, roles, permissions and logins."""
 
-from __future__ import annotations
-
 from etcdpb import auth_pb2
 
 from ...checkers.known import OLD_TOKEN

@@ -1,7 +1,5 @@
 """Move a cluster from one :class:`Contents` to the next, and verify its members against each."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import attrs

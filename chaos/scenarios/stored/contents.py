@@ -3,8 +3,6 @@
 In the course of the sequence, each kind of data is added, changed, removed and emptied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """Verify the member list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from etcdpb import rpc_pb2

@@ -12,8 +12,6 @@ flags restrict that:
 gRPC clients and the peer port aren't affected, because web pages can't talk to them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING

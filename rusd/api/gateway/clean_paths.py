@@ -1,7 +1,5 @@
 """Normalizes paths with double slashes, dots or escapes, like Go's ``http.ServeMux``."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection

@@ -4,8 +4,6 @@ When access control is enabled, a gRPC client can authenticate with its certific
 gateway accepts only tokens.  Instead of ignoring the name, it refuses the request, as etcd does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from urllib.parse import unquote
 

@@ -1,7 +1,5 @@
 """``/debug/vars``: this member's Raft state and command line, as JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """In-process calls from the gateway to the server's own gRPC methods."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import trio

@@ -9,8 +9,6 @@ A streaming response has one line per message::
 Web pages can use a WebSocket instead.  Each of its messages is one request, or one such line.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncGenerator, Iterator, Sequence

@@ -4,8 +4,6 @@ One event loop iteration can apply hundreds of writes, so a stream must send man
 All streams share one time slice of about 2.5 ms for that, because there can be thousands of them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Generator, Iterator

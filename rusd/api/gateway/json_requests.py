@@ -1,7 +1,5 @@
 """Reads a JSON call's requests, which may arrive up front or while responses are being sent."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

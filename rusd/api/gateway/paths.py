@@ -3,8 +3,6 @@
 etcd's ``.proto`` files contain this table as annotations, but reading those requires an extra Google package.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -6,8 +6,6 @@ Paths, status codes and messages match etcd's (``server/etcdserver/api/etcdhttp/
 ``lease/leasehttp/http.go`` and ``corrupt.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ yields the text in small pieces.
 Error messages match Go's JSON packages.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """HTTP routing for the client port."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The name, type, labels and meaning of each metric, for ``/metrics`` and for the manual."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ is a list of named checks: ``/readyz/linearizable_read`` runs a single one,
 ``/readyz?exclude=linearizable_read`` runs all the others, and ``/readyz?verbose`` shows the result of each.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING

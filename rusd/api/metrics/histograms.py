@@ -1,7 +1,5 @@
 """The histograms exported at ``/metrics``, most of which measure latency."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache

@@ -7,8 +7,6 @@ A lagging member has stale users and permissions.  It can catch up before it che
 (:mod:`rusd.api.services.catching_up`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from rusd.api.services import errors

@@ -1,7 +1,5 @@
 """Builds all of a server's services, ready to be registered."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from rusd.api.services.abandoned_keys import AbandonedKeys

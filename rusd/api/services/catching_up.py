@@ -13,8 +13,6 @@ the call arrived, because that index could miss a change that the client has alr
 (:mod:`rusd.member.replica.reads`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import Enum, auto

@@ -5,8 +5,6 @@ quorum.  The leader then checks whether the change is possible, because only the
 earlier changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import cast
 

@@ -5,8 +5,6 @@ Once a downgrade is enabled, the leader lowers the cluster version
 time.  Rules and messages match etcd's (``server/etcdserver/v3_server.go`` and ``version/downgrade.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING

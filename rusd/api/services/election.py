@@ -1,7 +1,5 @@
 """The Election service, which lets clients elect one leader per name and observe the leader's value."""
 
-from __future__ import annotations
-
 import contextlib
 
 from etcdpb import kv_pb2, rpc_pb2, v3election_pb2

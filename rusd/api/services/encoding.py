@@ -8,8 +8,6 @@ For results that are :func:`large`, a second function builds a
 :class:`~rusd.api.services.long_message.LongMessage` in steps.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.api.services.header import revision_only

@@ -5,8 +5,6 @@ create a :class:`~rusd.rpc.grpc.StatusError`: ``raise errors.EMPTY_KEY()``.  :fu
 state machine and replica errors.
 """
 
-from __future__ import annotations
-
 from rusd.base.values import frozen
 from rusd.member.replica import (
     BadTransfereeError,

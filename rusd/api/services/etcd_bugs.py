@@ -5,8 +5,6 @@ time that a request could have triggered such a bug.  ``docs/reference/compatibi
 name.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TYPE_CHECKING
 

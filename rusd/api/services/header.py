@@ -1,7 +1,5 @@
 """Encodes the header that starts every response: cluster id, member id, revision and term."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 The only service that it reports on is the server as a whole, whose name is the empty string.
 """
 
-from __future__ import annotations
-
 import trio
 
 from etcdpb import health_pb2

@@ -1,7 +1,5 @@
 """The KV service, which reads, writes and deletes keys, runs transactions and compacts history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

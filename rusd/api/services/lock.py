@@ -1,7 +1,5 @@
 """The Lock service: named locks, each held by at most one client at a time."""
 
-from __future__ import annotations
-
 from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.api.services.recipes import QueueEntry, Recipes, count_request, hold_while_waiting
 from rusd.rpc.grpc import Call, Code, Registry, StatusError

@@ -3,8 +3,6 @@
 :mod:`rusd.api.services.catching_up` explains which calls wait, and why.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

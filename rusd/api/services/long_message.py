@@ -5,8 +5,6 @@ byte strings and records.  A record's bytes are copied only when they are sent, 
 is never in memory.  But gRPC sends a message's size first, so the record sizes are added up in advance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 

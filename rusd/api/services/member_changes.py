@@ -4,8 +4,6 @@ One requested change can take several log entries, because it may also make a wa
 :mod:`rusd.api.services.votes` decides when.  The client gets its response after the last of these entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import cast

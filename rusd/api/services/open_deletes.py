@@ -16,8 +16,6 @@ So a transaction succeeds only if it reaches none of the added operations, and t
 response.  Its nesting depth is unchanged, and each branch grows by at most one operation.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from etcdpb import rpc_pb2

@@ -5,8 +5,6 @@ together.  The times are rounded up to a hundredth of the interval.  So regardle
 the server wakes up at most a hundred times per interval, and visits only the streams that are due.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

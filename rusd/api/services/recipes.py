@@ -12,8 +12,6 @@ Calls with the same lease share one key.  Each of them writes it once, so that t
 another call gives up (:mod:`rusd.api.services.abandoned_keys`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable

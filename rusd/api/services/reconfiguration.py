@@ -7,8 +7,6 @@ running.  Nothing more can be committed, not even the removal of the fourth memb
 The rules and messages match etcd's (``server/etcdserver/server.go`` and ``api/membership/cluster.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

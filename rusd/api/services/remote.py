@@ -4,8 +4,6 @@ A request consists of a method name and a payload.  The result is a response, an
 :class:`NotLeaderHereError`, which makes the sender look for the leader again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Protocol
 

@@ -1,7 +1,5 @@
 """Handles a stream's requests in batches, so that a slow handler doesn't limit their rate."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

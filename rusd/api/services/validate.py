@@ -4,8 +4,6 @@ The checks run before a request is proposed, so that a malformed request never r
 raise :class:`~rusd.rpc.grpc.StatusError`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from typing import Final
 

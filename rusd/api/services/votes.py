@@ -21,8 +21,6 @@ more members wait.
 :class:`Votes` makes these decisions, and :mod:`rusd.api.services.member_changes` applies them.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from rusd.base.values import frozen

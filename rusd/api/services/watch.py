@@ -12,8 +12,6 @@ slices run in the apply loop and in other streams' handlers.
 See :mod:`rusd.store.watch` for the full path of an event.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

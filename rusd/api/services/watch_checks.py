@@ -12,8 +12,6 @@ Also to save round trips, only the first few in a series of denied watches wait.
 immediately.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

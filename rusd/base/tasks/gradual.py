@@ -4,8 +4,6 @@ For example, ending a stream takes 0.1 to 0.3 ms, most of it in the stream's can
 ended 100,000 streams at once would answer nothing else for ten seconds.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar

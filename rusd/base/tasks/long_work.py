@@ -9,8 +9,6 @@ Applying log entries, writing the log and serving connections don't use it, so t
 jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, MutableSet
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, TypeVar

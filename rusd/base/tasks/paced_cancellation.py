@@ -4,8 +4,6 @@ Trio runs all runnable tasks in the same iteration.  If 3,000 waiting Lock calls
 iteration takes 190 ms.  The same happens if a new leader wakes thousands of Observe calls.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import NoReturn

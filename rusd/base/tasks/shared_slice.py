@@ -4,8 +4,6 @@
 microseconds and must keep up with the clients' writes, such as converting watch responses to JSON.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ It works like a :class:`trio.Event` that resets itself.  With Trio's class, ever
 object, and the connection, stream and replica tasks wait constantly.
 """
 
-from __future__ import annotations
-
 import trio
 
 

@@ -1,7 +1,5 @@
 """Deadlines measured on the environment's clock, which may differ from Trio's."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 

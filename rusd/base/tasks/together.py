@@ -1,7 +1,5 @@
 """Helpers that run several calls concurrently and collect their results."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio

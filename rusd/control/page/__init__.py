@@ -13,8 +13,6 @@ Read the scripts in this order:
 * ``app.js``: starts the page, and draws ``timeline.js``, ``keys.js``, ``sessions.js`` and ``faults.js``
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re

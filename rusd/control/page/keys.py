@@ -1,7 +1,5 @@
 """The page's list of keys, and the history of a key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 

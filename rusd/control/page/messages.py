@@ -1,7 +1,5 @@
 """Formats values, requests and responses for the page.  Passwords and tokens are never shown."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

@@ -3,8 +3,6 @@
 The server keeps no state for a page and limits every response, so a stalled tab costs nothing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing

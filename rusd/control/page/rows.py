@@ -1,7 +1,5 @@
 """Converts timeline entries to the page's JSON."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from copy import copy

@@ -1,7 +1,5 @@
 """Writes the page as one file that contains its data."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, Iterator
 from itertools import islice

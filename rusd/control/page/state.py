@@ -1,7 +1,5 @@
 """The current members, faults, watches and leases, as the page shows them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

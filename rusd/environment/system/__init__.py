@@ -11,8 +11,6 @@
 These modules use psutil, and read Linux's ``/proc`` where psutil is too slow or doesn't have the information.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Finds the local programs that are connected to this process."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Keeps a server's ports reserved while it is down."""
 
-from __future__ import annotations
-
 import errno
 import random
 import socket

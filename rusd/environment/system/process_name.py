@@ -1,7 +1,5 @@
 """Make a Python process look like the command that started it, for ``pidof``, ``pgrep`` and ``ps``."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -3,8 +3,6 @@
 A *mark* is a number that a process is tagged with, and that its descendants inherit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -4,8 +4,6 @@ This is considered safe if the program has nothing open except its connections t
 folder, and listeners whose address differs in each run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

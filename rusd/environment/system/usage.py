@@ -1,7 +1,5 @@
 """This process's resource usage, as reported by the operating system."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

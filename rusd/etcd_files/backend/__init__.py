@@ -19,8 +19,6 @@ This package knows what is in its buckets:
 :func:`write_steps` writes the file, :class:`Contents` does so for a stream, and :func:`load` reads it.
 """
 
-from __future__ import annotations
-
 from rusd.etcd_files.backend.reading import Backend, import_database, load
 from rusd.etcd_files.backend.status import Status, examine
 from rusd.etcd_files.backend.writing import Contents, write_steps

@@ -1,7 +1,5 @@
 """Read the buckets in an etcd database."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """Compute what ``etcdutl snapshot status`` shows."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import attrs

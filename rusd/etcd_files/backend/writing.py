@@ -1,7 +1,5 @@
 """Write rusd's state in etcd's bucket layout."""
 
-from __future__ import annotations
-
 import json
 import struct
 from bisect import bisect_left

@@ -14,8 +14,6 @@ An entry that is too long for one page overflows into the following pages.
 interprets etcd's buckets.
 """
 
-from __future__ import annotations
-
 from rusd.etcd_files.bbolt.pages import PAGE_BYTES, DatabaseError
 from rusd.etcd_files.bbolt.reader import Bucket, Database
 from rusd.etcd_files.bbolt.writer import BucketWriter, Writer

@@ -8,8 +8,6 @@ All elements come first, then their keys and values in the same order.  ``positi
 element itself to its key.  The value follows the key.
 """
 
-from __future__ import annotations
-
 from struct import Struct, pack
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Read a bbolt file.  Every value is validated before use, because the file may be damaged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from mmap import mmap
 from struct import Struct

@@ -6,8 +6,6 @@ although they are at the beginning, because they point to the root page.  To get
 the file, do a dry run with :meth:`BucketWriter.skip`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds the command-line flags that select which tests a Go test program runs.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 

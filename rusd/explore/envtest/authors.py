@@ -5,8 +5,6 @@ during a window (see :mod:`.windows`), so every write in a window is the control
 author is a guess.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rusd.explore.envtest.history import KubeStep, Writer

@@ -3,8 +3,6 @@
 One mistake can have several symptoms, under several faults.  Findings with the same cause count as one bug.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Sequence
 

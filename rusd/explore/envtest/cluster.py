@@ -4,8 +4,6 @@ envtest has no kubelet, garbage collector or built-in controllers.  A correct op
 one of these, so such a wait must not be reported as unfinished work.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 

@@ -11,8 +11,6 @@ timer.  The fault ``lag.echo`` delays the events for these writes, and then the 
 An *echo* is a write that closely follows a delayed event.  A heartbeat makes one only by chance.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Extracts the error message from tests that fail even without faults, for use in the summary line."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ If the folder contains a plan, this program executes it.  Otherwise it only reco
 it, and stops that program if possible.  :mod:`.suite` reads the files that it writes to the folder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

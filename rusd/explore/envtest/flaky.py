@@ -1,7 +1,5 @@
 """The ``flaky`` rule, which detects race conditions in the tests themselves.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer

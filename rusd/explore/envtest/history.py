@@ -4,8 +4,6 @@ Each write by the test starts a *phase*, which includes the controller's reactio
 compared phase by phase, for as long as the test made the same writes in both.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import json

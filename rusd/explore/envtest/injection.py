@@ -1,7 +1,5 @@
 """Chooses the writes to inject faults into.  The mechanisms are in :mod:`.lags` and :mod:`.races`."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 

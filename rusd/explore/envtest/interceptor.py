@@ -4,8 +4,6 @@
 which fault to inject.  Only the controller's writes may be failed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NoReturn

@@ -3,8 +3,6 @@
 :mod:`.injection` decides which write starts a lag.  Later events for that resource queue up behind it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 import attrs

@@ -1,7 +1,5 @@
 """Incrementally parses the verbose output of a Go test program, with or without Ginkgo.  Sans-IO."""
 
-from __future__ import annotations
-
 import math
 import re
 

@@ -1,7 +1,5 @@
 """Tracks the current test and phase, for all parts of the :mod:`.interceptor`.  Sans-IO."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

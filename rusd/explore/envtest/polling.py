@@ -5,8 +5,6 @@ fake cloud.  The write falls outside any window, so it may be failed only after 
 the controller sent it.  Each dump costs a run, so this module picks the few writes that are worth one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer

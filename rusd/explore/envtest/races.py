@@ -4,8 +4,6 @@ The test then gets 409 Conflict, unless it waited for that write.  Only real wri
 fabricated.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

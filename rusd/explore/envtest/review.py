@@ -3,8 +3,6 @@
 A failure is reported only if it holds up against a second fault-free run, and can be reproduced.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 

@@ -8,8 +8,6 @@ up to its end.  A step *is stale* if a cache lagged at its time.
 Start with :func:`judge`.  Each later section has one kind of bug, and can be read alone.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Executes a search's runs, with limited concurrency and as few tests per run as possible."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence

@@ -48,8 +48,6 @@ Pods instead of two.  A second fault-free run has two again, and a second run wi
 the bug is reported in the row "the cache of Pods lags".
 """
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import itertools

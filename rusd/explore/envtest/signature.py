@@ -1,7 +1,5 @@
 """Write signatures, which identify the same write across runs.  Sans-IO."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterable

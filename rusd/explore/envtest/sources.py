@@ -3,8 +3,6 @@
 The results are only hints, because the user's command may run tests from outside the working directory.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Many names are random, so a state only counts how many objects of each kind have
 field that differs between two fault-free runs is also considered random, and is ignored.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Tracks the objects in etcd, and decodes the API server's requests into changes to them."""
 
-from __future__ import annotations
-
 import trio
 
 from rusd.control import Control, find_error

@@ -5,8 +5,6 @@ During discovery, :mod:`.etcd` stops each test program immediately, unless that 
 command.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Derives the fault plans and rounds from a fault-free run of the tests.  Sans-IO."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Formats a test's history as a trace, in Kubernetes terms.  Sans-IO."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Iterator, Sequence

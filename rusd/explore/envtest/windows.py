@@ -4,8 +4,6 @@ A write by the test is applied immediately, but its response is withheld until t
 this *window* the test is blocked, and its timeouts don't run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager

@@ -21,8 +21,6 @@ Terms:
 * ``case.pinned`` is ``case.plan`` plus the order of calls in that run, so that a rerun repeats the order.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 

@@ -10,8 +10,6 @@ second one waits, and needs a confirmation run of its own only if the first is r
 ``suspected`` is what a run leaves to be confirmed: its failure, or else one of its warnings.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

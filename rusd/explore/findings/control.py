@@ -19,8 +19,6 @@ is made when an unconfirmed failure needs it.
   its run, so it includes the startup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Recognizes copies of the same service, so that a bug they share is reported once.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The HTML report's coverage table, a matrix of fault variants and kinds of calls.  Sans-IO."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from html import escape
 

@@ -4,8 +4,6 @@ The rules ``lost-update`` and ``applied-twice`` depend on this.  It takes extra 
 :mod:`rusd.explore.rules.harm` compares.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

@@ -5,8 +5,6 @@ read from top to bottom, although several tasks may be in progress at the same t
 option, because the workers are forked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from enum import Enum, auto
 from functools import partial

@@ -11,8 +11,6 @@ tests for that:
   first is shown.  See :func:`clues_of`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 import attrs

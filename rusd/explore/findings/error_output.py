@@ -1,7 +1,5 @@
 """Chooses the error output that a trace shows, because it often names the faulty line.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 
 from rusd.base.words import cut

@@ -4,8 +4,6 @@ These don't count as bugs, because few tests expect etcd to fail.  They are list
 result.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

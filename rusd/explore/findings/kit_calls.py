@@ -1,7 +1,5 @@
 """Translates a run's faults into the test kit's calls, as the start of a regression test.  Sans-IO."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 from typing import Any

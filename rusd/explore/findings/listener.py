@@ -1,7 +1,5 @@
 """The interface for reporting an exploration's progress."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

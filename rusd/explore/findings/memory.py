@@ -1,7 +1,5 @@
 """Saves the last finding for a test or command in a file, so that the next search tries it first."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from pathlib import Path

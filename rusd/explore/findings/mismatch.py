@@ -1,7 +1,5 @@
 """Explains why a replay token does not match a run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from rusd.explore.schedules.equivalence import Execution

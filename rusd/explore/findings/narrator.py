@@ -1,7 +1,5 @@
 """Turns a run's history into the lines of its trace.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping

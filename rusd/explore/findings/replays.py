@@ -6,8 +6,6 @@ that watches nothing.  That is a failure only if the service watches something w
 default schedule and a control run are made afterwards, and then the schedule runs again.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from rusd.explore.findings.confirmation import Confirmation, may_overlap

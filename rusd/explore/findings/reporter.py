@@ -3,8 +3,6 @@
 Verdicts are decided elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Shrinks a failing schedule by removing deviations that aren't needed to reproduce it.  Sans-IO."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import attrs

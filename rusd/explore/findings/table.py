@@ -1,7 +1,5 @@
 """The result table for services, which tallies the runs for each fault and gives a verdict.  Sans-IO."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from enum import StrEnum

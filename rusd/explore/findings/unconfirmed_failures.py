@@ -1,7 +1,5 @@
 """Failures that have been seen once but not yet confirmed.  Sans-IO."""
 
-from __future__ import annotations
-
 import attrs
 
 from rusd.base.printable import printable

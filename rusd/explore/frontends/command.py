@@ -3,8 +3,6 @@
 The exit status is 0 if nothing was found, 1 for a bug, and 2 if there is no verdict.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Runs the search for ``rusd explore --envtest``, and prints each result row as soon as it is known."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

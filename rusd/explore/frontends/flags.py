@@ -1,7 +1,5 @@
 """Command-line flags for ``rusd explore``."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

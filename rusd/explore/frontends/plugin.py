@@ -4,8 +4,6 @@ pytest imports this module for every project in an environment where rusd is ins
 is imported only when a test calls ``explore``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """Starts and stops the programs under test, which are commands or functions in threads or subprocesses."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import importlib

@@ -1,7 +1,5 @@
 """Calls an actor's function (synchronous, asyncio or Trio), and reports which line it is executing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dis

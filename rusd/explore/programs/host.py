@@ -1,7 +1,5 @@
 """The machine that the programs run on.  The explorer's own tests use a simulated one."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ For example, python-etcd3 has a daemon thread that reopens its watch in a tight 
 closed.  Each run would add one such thread, and the process would never be idle again.
 """
 
-from __future__ import annotations
-
 import ctypes
 import dis
 import sys

@@ -4,8 +4,6 @@ Example: a service rereads its keys after every watch response.  Once a compacti
 blocks that loop.  The service's data stays fresh, but it now uses a whole core and puts load on etcd.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import pairwise

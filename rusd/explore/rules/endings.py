@@ -1,7 +1,5 @@
 """The rules for an actor that exits with an error: ``assertion``, ``error`` and ``bad-error-path``."""
 
-from __future__ import annotations
-
 import re
 
 from rusd.explore.history import Call, End, History

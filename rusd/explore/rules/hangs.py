@@ -1,7 +1,5 @@
 """The rules for actors that wait forever: ``hang`` and ``waits-for-peer``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from rusd.base.words import listed

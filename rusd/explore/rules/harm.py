@@ -4,8 +4,6 @@ Comparing with fault-free runs is the test oracle from Sieve (Sun et al., 2022).
 in which the actors run one after another, is the oracle from Line-Up (Burckhardt et al., 2010).
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b

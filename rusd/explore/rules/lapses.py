@@ -1,7 +1,5 @@
 """The ``late-renewal`` rule: when there is no fault, a service must renew its lease before it expires."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from rusd.control.calls import KeyRange

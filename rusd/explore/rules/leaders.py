@@ -4,8 +4,6 @@ The explorer has no concept of an election.  It infers a leader when a service w
 key, while another service waits and never writes that key.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence

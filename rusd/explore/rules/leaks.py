@@ -1,7 +1,5 @@
 """The ``leak`` rule: a service must not keep the watches, leases and locks that it no longer needs."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise

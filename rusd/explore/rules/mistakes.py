@@ -24,8 +24,6 @@ In a :class:`Call` record, ``call`` is a string with the method's name that also
 ``is_late`` for the moment when etcd applies it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence

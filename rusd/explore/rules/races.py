@@ -4,8 +4,6 @@ The explorer has no concept of a job.  It looks for two programs that find the s
 it, and write the same result.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The rules for calls that fail: ``endless-retry``, ``no-backoff`` and ``no-timeout``."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Parses a test runner's output to find the failed tests.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

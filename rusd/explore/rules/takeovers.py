@@ -10,8 +10,6 @@ Nothing shows which key guards the work, so the cut waits for all of them.  But 
 a member's address, or the key of a waiter in the middle of a queue.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """The state of one actor in a run, apart from its held calls.  Sans-IO."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable
 

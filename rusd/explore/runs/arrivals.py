@@ -4,8 +4,6 @@ A service that never calls etcd, while another service does, is a *sender*.  It 
 other service, like a loop around ``curl``.  Runs don't wait for senders, and faults don't target them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Collects what happened since the programs were last sampled: calls, responses, timeouts and exits."""
 
-from __future__ import annotations
-
 import math
 
 import trio

@@ -5,8 +5,6 @@ fault lands before or after a retry.  A fault's *injection point* is the move th
 waits for that move, and then injects the fault before any other call.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 

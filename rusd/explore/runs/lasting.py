@@ -1,7 +1,5 @@
 """Faults that keep failing an actor's calls after the move that injected them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

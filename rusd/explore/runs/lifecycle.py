@@ -1,7 +1,5 @@
 """Starts a run's programs, records their exits, and restarts services."""
 
-from __future__ import annotations
-
 import contextlib
 
 import trio

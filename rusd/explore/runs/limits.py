@@ -1,7 +1,5 @@
 """How long a run waits for its programs.  Sans-IO."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable
 

@@ -1,7 +1,5 @@
 """Names an actor's moves, and detects calls that only repeat earlier ones.  Sans-IO."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable
 

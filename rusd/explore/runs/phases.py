@@ -4,8 +4,6 @@ They usually come from different code.  Example: a scheduler exits if it can't s
 only its worker thread dies if it can't update that job later.
 """
 
-from __future__ import annotations
-
 from rusd.explore.waits import REST_SECONDS, STARTUP_REST_SECONDS
 
 

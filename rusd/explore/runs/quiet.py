@@ -1,7 +1,5 @@
 """Detects when the actors and the server are quiescent, by sampling their threads."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Sequence
 

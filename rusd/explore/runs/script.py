@@ -1,7 +1,5 @@
 """State shared by the parts of the run loop: the run's instructions and its observations.  Sans-IO."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 

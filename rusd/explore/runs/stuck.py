@@ -1,7 +1,5 @@
 """Handles actors that have been blocked for the full ``patience`` timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import trio

@@ -1,7 +1,5 @@
 """Decides when to restart a service that has exited, much as systemd would.  Sans-IO."""
 
-from __future__ import annotations
-
 from rusd.explore.waits import FIRST_RESTART_SECONDS, LONGEST_RESTART_SECONDS
 
 

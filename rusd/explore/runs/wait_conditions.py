@@ -3,8 +3,6 @@
 The ``apply_*`` and ``give_up_*`` methods may end the run.  The other public members only read the state.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Tracks what a search has covered, and which runs ended without a verdict.  Sans-IO."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Normalizes keys that contain lease ids, UUIDs or process ids, so that they match across runs.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Learns which parts of a program's keys vary from run to run, such as a pod name.  Sans-IO."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

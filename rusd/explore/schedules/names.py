@@ -3,8 +3,6 @@
 Code uses a name's fields.  The text form, such as ``a.after1.put.3f2.2``, is only for replay tokens.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ has the rank ``NEW_FAULT``.  Once the read of ``jobs/1`` has been failed, failin
 ``NEW_CALL``.  Failing the read of ``jobs/2`` drops to ``REPETITION``, because it is the same kind of call.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections import Counter

@@ -5,8 +5,6 @@ way until a run injects the fault there and reaches a verdict.  A fault gets ✓
 ``UNTRIED``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from enum import IntEnum, auto
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The addresses in peer URLs."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 from rusd.base.values import frozen

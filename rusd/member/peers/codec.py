@@ -24,8 +24,6 @@ Everything is checked before it is used, because Raft would treat some malformed
 invariant, and that stops the server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - an exception's name

@@ -1,7 +1,5 @@
 """Connecting to a peer."""
 
-from __future__ import annotations
-
 import math
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial

@@ -4,8 +4,6 @@ A joining member makes these requests because it knows only URLs, not ids.  The 
 because a member may run an older one.  The responses use etcd's format.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

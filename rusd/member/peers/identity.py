@@ -6,8 +6,6 @@ Members of different clusters must not reach each other's Raft, nor must a membe
 The metadata keys match the headers of etcd's peer requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from rusd.base.values import frozen

@@ -1,7 +1,5 @@
 """etcd's warnings about the link to a peer.  Runbooks search the log for these messages and fields."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import TYPE_CHECKING
 

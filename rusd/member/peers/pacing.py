@@ -1,7 +1,5 @@
 """Timeouts, backoff between connection attempts, and rate limiting for repeated log lines."""
 
-from __future__ import annotations
-
 import random
 
 from rusd.base.values import frozen

@@ -13,8 +13,6 @@ peer has an https URL and has called without TLS, as happens while TLS is switch
 TLS trusts every caller anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ iteration in which they are read.  If a message is malformed, none of it is used
 sender then opens a new one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

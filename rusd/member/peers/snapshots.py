@@ -18,8 +18,6 @@ On a slow network, one piece can take minutes, and buffers hide its progress fro
 sends an empty response at short intervals while data arrives.  Each of these responses restarts the timeouts.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
 from struct import Struct

@@ -4,8 +4,6 @@
 that proposed it, if that caller is waiting on this member.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final

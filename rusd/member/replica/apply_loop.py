@@ -4,8 +4,6 @@ A few entries are applied immediately, during the write loop's pass.  If there a
 slice, a task applies the rest, and lets other tasks run in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

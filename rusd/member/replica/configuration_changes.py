@@ -5,8 +5,6 @@ change.  The second part is for the state machine: a ``ConfigurationChange`` wit
 URLs, and with the request id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from google.protobuf.message import DecodeError

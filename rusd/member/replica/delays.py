@@ -4,8 +4,6 @@ Runbooks search the log for these lines, so the messages, fields and thresholds 
 on ticks, so they add no cost to requests.  A line can therefore come one heartbeat interval late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Errors raised by proposals and reads.  The gRPC services translate them into etcd's errors."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rusd.raft import ChangeRefused, ProposalDropped, TooManyUncommitted, TransferInProgress

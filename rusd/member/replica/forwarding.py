@@ -18,8 +18,6 @@ can't loop, because each step leads to the leader of a later term.  So a write w
 be applied at any later time, even after that client's newer writes.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Callbacks and futures that deliver the result of a proposal or a read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

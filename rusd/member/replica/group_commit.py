@@ -1,7 +1,5 @@
 """Two optimizations that reduce syncs and messages.  Raft is correct without them, so you can skip this."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 

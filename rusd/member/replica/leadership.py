@@ -23,8 +23,6 @@ its entries have been stuck for a while, and their connections then break at abo
 (:meth:`Leadership.entries_lost`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """The interface between a replica and the state machine."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

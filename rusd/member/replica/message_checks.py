@@ -6,8 +6,6 @@ Without the checks in this module, a faulty or malicious peer could stop the ser
 :class:`ConfirmedEntries` checks this member instead: whether it still has the entries that it acknowledged.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.raft import EntryType, InvariantViolation, Message, MessageType, Node, decode_configuration

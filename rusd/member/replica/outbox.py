@@ -1,7 +1,5 @@
 """Sending a replica's messages, and keeping the network's list of peers up to date."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 

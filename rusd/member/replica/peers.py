@@ -9,8 +9,6 @@ The replica never waits for a slow or unreachable peer.  A message that can't be
 Raft repeats all important messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Protocol
 

@@ -8,8 +8,6 @@ A status that lasts only for a moment is not logged.  For example, the only memb
 immediately, so the output contains "became leader", but not "became candidate".
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from rusd.raft import NOBODY, Role

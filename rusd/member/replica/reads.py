@@ -17,8 +17,6 @@ While the member's disk hangs, no read index is requested, so reads wait or time
 would be correct, but health checks rely on a read to find out whether a member is working.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Distinguishing a steady stream of writes from isolated ones (sans-IO)."""
 
-from __future__ import annotations
-
 
 class Streak:
     """Counts consecutive log batches that are less than ``gap_seconds`` apart.

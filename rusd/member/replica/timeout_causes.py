@@ -9,8 +9,6 @@ Like etcd, the server may add a possible cause to the error message "request tim
   leader is connected to a majority.
 """
 
-from __future__ import annotations
-
 from rusd.member.replica.errors import ConnectionLostError, LeaderFailedError, RequestTimeoutError
 from rusd.raft import Node, Role, has_majority
 

@@ -20,8 +20,6 @@ If the server crashes before the end of step 3, the next start uses the old log 
 server crashes later, the next start uses the new log and the new state.  A mixture is impossible.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -33,8 +33,6 @@ next sync.
   (``Extras.disk_is_hung``).  This is a part of CheckQuorum, which the server always uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 

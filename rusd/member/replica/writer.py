@@ -12,8 +12,6 @@ A :class:`SyncPolicy` skips this wait when the disk is slow.  The event loop nev
 so that it reads the next requests in the meantime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import aclosing
 from datetime import timedelta

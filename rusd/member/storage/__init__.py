@@ -17,8 +17,6 @@ batch replaces conflicting entries.  :mod:`rusd.member.replica.write_loop` decid
 ================  ======================================================================
 """
 
-from __future__ import annotations
-
 from rusd.member.storage import wal
 from rusd.member.storage.datadir import DataDir, StoredMember
 from rusd.member.storage.errors import (

@@ -38,8 +38,6 @@ payload is there, and the batch counts as complete.  Otherwise damage to this on
 like a torn write, and an acknowledged batch would be dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Storage exceptions.  Disk failures raise :class:`OSError` instead."""
 
-from __future__ import annotations
-
 from rusd.member.formats import FIRST_FORMAT
 
 

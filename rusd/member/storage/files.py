@@ -4,8 +4,6 @@ This module appends bytes, starts new files and removes old ones.  It knows what
 what the bytes mean.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Final

@@ -20,8 +20,6 @@ Every batch has the complete hard state, and the first batch of a segment repeat
 the latest snapshot markers.  So old segments can be deleted, and only their entries are lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - an exception's name

@@ -25,8 +25,6 @@ between two reads or during one.  That looks like damage, but an intact batch ne
 damaged only if it is still not intact when it is read again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 A snapshot that can't be written is tried again later, but a log that can't be written ends the server.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import Protocol, runtime_checkable

@@ -5,8 +5,6 @@ name and gets its final name when its first batch is synced.  So every segment w
 an intact first batch.  A file is never used for a second segment.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

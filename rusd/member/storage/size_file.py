@@ -12,8 +12,6 @@ The file holds no data of clients.  So if it is missing, damaged or of an unknow
 as if it had been defragmented at its snapshot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 from struct import Struct

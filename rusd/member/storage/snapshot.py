@@ -16,8 +16,6 @@ final name is complete.  It is used only if the log has a marker for it
 (:meth:`rusd.member.storage.wal.Wal.mark_snapshot`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator

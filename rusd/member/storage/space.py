@@ -9,8 +9,6 @@ that is larger than a step, so a series of such batches uses up the zero-filled 
 because the disk is busy then, and filling the space first would double its work.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _MIB: Final = 1 << 20

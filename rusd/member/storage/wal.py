@@ -19,8 +19,6 @@ a worker thread, the event loop may use :meth:`Wal.entries` and the properties. 
 the space after the last batch.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator, Sequence
 

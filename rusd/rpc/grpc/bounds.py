@@ -1,7 +1,5 @@
 """Limits on how much memory a server connection may use on behalf of its client."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.base.values import frozen

@@ -8,8 +8,6 @@ instead.
 This module does no I/O.  :mod:`rusd.rpc.net.streams` implements the protocols.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -5,8 +5,6 @@ This is sans-IO, like :mod:`rusd.rpc.grpc.server`: bytes go through :attr:`Clien
 caller encodes and decodes them.  Responses that violate the protocol are handled as in grpc-go's client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from typing import Protocol

@@ -8,8 +8,6 @@ This module doesn't read the clock.  The owner calls :meth:`Deadlines.arm` to fi
 then calls :meth:`Deadlines.expire` with the current time.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import sys

@@ -9,8 +9,6 @@ data is unread or still arriving, TCP sends a reset, which can destroy the end o
 has not read yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

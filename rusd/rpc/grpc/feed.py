@@ -7,8 +7,6 @@ receive Raft messages this way.
 A feed has no backpressure of its own: its messages are consumed as fast as they can be read.
 """
 
-from __future__ import annotations
-
 from rusd.rpc.grpc.call import Feed
 from rusd.rpc.grpc.framing import PREFIX_SIZE
 from rusd.rpc.grpc.server_call import StreamCall

@@ -7,8 +7,6 @@ As in etcd, a gzip request gets a gzip response.  Large responses are an excepti
 would block the event loop.  The protocol leaves that choice to the sender.
 """
 
-from __future__ import annotations
-
 import gzip
 import zlib
 from collections.abc import Sequence

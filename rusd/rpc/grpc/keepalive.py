@@ -5,8 +5,6 @@ reset whenever any part of a response is sent.  These rules come from gRPC's pro
 transport, and gRPC clients are tuned to them.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -6,8 +6,6 @@ RFC 9113 §8.1 allows a server to reset a stream right after the response if the
 That breaks clients that half-close in a separate frame, so we accept and discard their data for a while.
 """
 
-from __future__ import annotations
-
 from rusd.rpc.grpc.bounds import BOUNDS, Bounds
 from rusd.rpc.http2 import Connection, ErrorCode
 

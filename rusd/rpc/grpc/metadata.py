@@ -5,8 +5,6 @@ The rules come from gRPC's "PROTOCOL-HTTP2" document.  Names are lower-case ASCI
 unit, for example ``500m``.  Error messages match grpc-go's.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

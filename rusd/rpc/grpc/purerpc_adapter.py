@@ -9,8 +9,6 @@ argument ``request``, and may raise purerpc's status errors.  Only this module a
 purerpc, so a server without such services does not load it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial

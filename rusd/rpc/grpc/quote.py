@@ -3,8 +3,6 @@
 Clients compare those messages, so the quoting must match Go's ``strconv.Quote`` exactly.
 """
 
-from __future__ import annotations
-
 _SHORT = {
     '"': '\\"',
     "\\": "\\\\",

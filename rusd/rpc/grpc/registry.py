@@ -3,8 +3,6 @@
 A registry is populated once, when the server is built, and is read-only afterwards.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum

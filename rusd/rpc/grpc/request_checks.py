@@ -4,8 +4,6 @@ The checks, their order and their messages match grpc-go's server transport.  Re
 itself have already been rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -15,8 +15,6 @@ messages.  As in grpc-go, a unary call is handled as soon as its first message i
 client half-closes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 from urllib.parse import unquote

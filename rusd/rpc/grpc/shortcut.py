@@ -6,8 +6,6 @@ cancelling a task costs several times as much as the rest of such a call, so the
 shortcut can't answer, the method's regular handler takes over the stream.
 """
 
-from __future__ import annotations
-
 from google.protobuf.message import DecodeError
 
 from rusd.rpc.grpc.call import Shortcut

@@ -5,8 +5,6 @@ codes" documents.  Where they leave room for interpretation, this module follows
 clients expect that.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from enum import IntEnum

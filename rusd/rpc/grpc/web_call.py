@@ -4,8 +4,6 @@ Over TLS, programs such as curl also use HTTP/2 for ordinary requests like ``GET
 the same port as gRPC calls, and are distinguished by their content type.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ and an :class:`~rusd.rpc.http2.events.Events` callback.  Misuse by the *caller* 
 :class:`StreamStateError` or :class:`NoNewStreamsError`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

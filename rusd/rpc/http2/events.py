@@ -1,7 +1,5 @@
 """A connection's role, and the callbacks that report received frames."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, Protocol
 

@@ -5,8 +5,6 @@ here rely on that, and check only the section as a whole: pseudo-headers, connec
 content-length.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

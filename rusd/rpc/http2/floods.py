@@ -13,8 +13,6 @@ The clock is read only when a limit is reached, which is rare with legitimate tr
 frame costs one addition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -6,8 +6,6 @@ A frame is a nine-byte header followed by a payload.  The header holds the lengt
 :mod:`rusd.rpc.http2.connection` works on the payload directly.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

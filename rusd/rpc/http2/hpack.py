@@ -10,8 +10,6 @@ The encoder uses only the static table and literals without indexing, so a block
 on any connection, in any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import islice

@@ -1,7 +1,5 @@
 """SETTINGS: values, limits, encoding (RFC 9113 §6.5)."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

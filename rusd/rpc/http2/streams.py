@@ -16,8 +16,6 @@ For the connection's window, bytes skip the first stage.  WINDOW_UPDATEs are bat
 the window has been returned.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, IntEnum
 from typing import Final

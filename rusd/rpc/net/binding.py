@@ -4,8 +4,6 @@ That package keeps only the functions that pyOpenSSL uses, and rusd calls a few 
 may lack one.  :func:`check` reports that when the server starts, instead of during a client's handshake.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from typing import Any, Final

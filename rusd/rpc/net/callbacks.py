@@ -4,8 +4,6 @@ The callbacks are created with :mod:`ctypes`.  cffi callbacks, which pyOpenSSL u
 writable and executable, and systemd's ``MemoryDenyWriteExecute=yes`` forbids that.
 """
 
-from __future__ import annotations
-
 import ctypes
 import threading
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@
 serial numbers, allowed names, and the address that a member connects from.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import json

@@ -11,8 +11,6 @@ connection is lost, or the server ends it, its calls fail with UNAVAILABLE.  The
 because only the caller knows how long to back off.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType

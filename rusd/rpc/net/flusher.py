@@ -9,8 +9,6 @@ which flushes in the same event loop iteration or the next.  The exception is a 
 flush.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Protocol
 

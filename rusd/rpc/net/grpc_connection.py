@@ -1,7 +1,5 @@
 """An accepted HTTP/2 connection, which ties together the sans-IO engine, the socket and the handler tasks."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

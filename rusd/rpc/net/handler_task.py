@@ -1,7 +1,5 @@
 """Runs a call's handler in a task, and converts its exceptions to a gRPC status."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

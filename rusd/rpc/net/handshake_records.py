@@ -5,8 +5,6 @@ It also normalizes non-DER encodings, which Go rejects.  Its message callback wo
 bytes, but can't be turned off after the handshake, so it would slow down every request.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Request and response types shared by the HTTP/1.1 connection and its handlers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol
 

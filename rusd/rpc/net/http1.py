@@ -5,8 +5,6 @@ the socket, the limits, and the responses to requests that are malformed or too 
 :data:`~rusd.rpc.net.http.HttpHandler`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import select

@@ -5,8 +5,6 @@ header regex also takes seconds on 20,000 spaces.  So the headers are split here
 that control message framing and the connection.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from urllib.parse import quote_from_bytes

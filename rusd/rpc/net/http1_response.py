@@ -1,7 +1,5 @@
 """Serializes HTTP/1.1 response heads.  h11 is ten times slower, because it validates each header."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final

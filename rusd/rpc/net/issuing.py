@@ -3,8 +3,6 @@
 Import this module lazily, because importing ``cryptography`` is slow.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import os

@@ -10,8 +10,6 @@ Exceptions from a read callback never propagate.  A socket error closes the conn
 logged and closes it too.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

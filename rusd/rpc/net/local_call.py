@@ -5,8 +5,6 @@ They reach the same handlers as calls from gRPC clients, with the same checks, m
 "gateway").
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final

@@ -5,8 +5,6 @@ receiver's task, Trio's scheduler would take a sixth of the time (benchmark "kit
 finished a batch also runs the batches of the pollers that it has sent something to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

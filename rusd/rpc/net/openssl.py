@@ -9,8 +9,6 @@ slower: sending and receiving 300 bytes takes 10.6 µs with pyOpenSSL, 4.9 µs w
 the C functions.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 from typing import Any, Final

@@ -4,8 +4,6 @@ Thousands of clients may connect, send data or disconnect at the same time.  Ser
 iteration would delay other clients' requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 _MAX_AT_ONCE = 8

@@ -5,8 +5,6 @@ keep all slots.  So a response loses its slot if its own stream is stalled while
 On a slow link, the responses keep their slots, because starting more of them would only take memory.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

@@ -3,8 +3,6 @@
 They provide encryption but no authentication, unless the client has been given the file ``cert.pem``.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Each connection has its own task, and an error in one connection closes only tha
 listener error, such as running out of file descriptors, the server waits and retries.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Each kind of listener has its own share of the descriptors, pooled among all lis
 of clients therefore can't lock out other members or health checks.
 """
 
-from __future__ import annotations
-
 import fcntl
 import termios
 from collections import OrderedDict

@@ -5,8 +5,6 @@ with the handshake record type (RFC 8446 §5.1).  Anything else is assumed to be
 responds with an error if it is not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from enum import Enum
 

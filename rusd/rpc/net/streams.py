@@ -1,7 +1,5 @@
 """The async interfaces through which handler tasks receive requests and send responses, with backpressure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

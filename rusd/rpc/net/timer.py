@@ -1,7 +1,5 @@
 """The task that fires the timers in a :class:`rusd.rpc.grpc.deadlines.Deadlines` heap."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds an OpenSSL context from certificate, key and CA files.  Imported only when TLS is used."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -13,8 +13,6 @@ samples that counter four times per interval, so it notices silence up to a quar
 late.  Time during which this process itself was suspended does not count against the peer.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Serves plain HTTP requests over HTTP/2, with the same handlers as HTTP/1.1."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from functools import partial

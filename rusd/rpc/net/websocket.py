@@ -11,8 +11,6 @@ This module adds features that trio-websocket doesn't expose, partly by using th
 * telling the client what was wrong with its handshake or its frames.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING

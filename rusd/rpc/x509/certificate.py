@@ -1,7 +1,5 @@
 """Parses X.509 certificates (RFC 5280 §4.1).  Any certificate that Go can't parse is rejected here too."""
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ and signatures link a chain; key ids merely determine which issuer is tried firs
 The error messages match Go's, because users search for them.
 """
 
-from __future__ import annotations
-
 import enum
 import time
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The alternative names in a certificate, and a CA's constraints on them (RFC 5280 §4.2.1.6, §4.2.1.10)."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator, Mapping, Sequence

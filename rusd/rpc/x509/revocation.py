@@ -1,7 +1,5 @@
 """Reads the revoked serial numbers from a CRL file (RFC 5280 §5)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The keys and signatures that Go accepts in certificates.  ``cryptography`` does the actual verification."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm

@@ -4,8 +4,6 @@ These are the two values of ``--auto-compaction-mode``.  The intervals match etc
 compaction through the log, as it would for a client.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 

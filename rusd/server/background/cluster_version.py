@@ -7,8 +7,6 @@ The cluster version decreases only during a downgrade.  It is then the target of
 when all members run that version.  The rules match etcd's (``server/etcdserver/version/monitor.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING

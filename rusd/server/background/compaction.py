@@ -1,7 +1,5 @@
 """The task that runs a server's compactions.  Calls that need one to finish wait for this task."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial

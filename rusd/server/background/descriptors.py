@@ -1,7 +1,5 @@
 """etcd's warning that the process is running out of file descriptors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Ends calls that require a leader when the cluster has had none for a while."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

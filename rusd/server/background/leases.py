@@ -4,8 +4,6 @@ Revocations go through the log like every other state change.  They carry the te
 because a new leader may have renewed the lease.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@
 left unfinished by a leader that crashed, or by earlier releases, in which any number of members could wait.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from rusd.api.services import errors

@@ -9,8 +9,6 @@ appear after the members start, for example in a newly created Kubernetes cluste
 on the order of the DNS response, while rusd considers all addresses.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING

@@ -20,8 +20,6 @@ so on.  The marker's name includes the same number.  A script that repeatedly re
 fill the disk, so the new backup is deleted at the end if it is identical to an earlier one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

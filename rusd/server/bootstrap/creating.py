@@ -1,7 +1,5 @@
 """Creates a member's data directory from an existing state machine, and replays log entries offline."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A client for the etcd cluster used for discovery, configured by the ``--discovery-*`` flags."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import AsyncIterator

@@ -6,8 +6,6 @@ member names, so the other members are numbered.  The rules and messages match e
 (``client/pkg/srv/srv.go``).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING

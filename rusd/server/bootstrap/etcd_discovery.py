@@ -5,8 +5,6 @@ The operator writes the cluster size to ``/_etcd/registry/TOKEN/_config/size``. 
 form the cluster.  The keys, delays and messages match etcd's (``server/etcdserver/api/v3discovery``).
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Sequence

@@ -10,8 +10,6 @@ Unlike etcd, rusd keeps the uncommitted tail of the log.  Its entries may have b
 member learns only later that an entry is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

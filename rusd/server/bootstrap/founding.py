@@ -11,8 +11,6 @@ A new member needs an identity and the first entries of its log.
 The checks and messages match etcd's (``server/etcdserver/bootstrap.go`` and ``cluster_util.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol

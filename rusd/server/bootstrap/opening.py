@@ -6,8 +6,6 @@ entries after it are replayed (:mod:`rusd.server.bootstrap.replaying`).  An etcd
 first (:mod:`rusd.server.bootstrap.conversion`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 from typing import TYPE_CHECKING, cast

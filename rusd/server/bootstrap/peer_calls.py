@@ -1,7 +1,5 @@
 """Settings for connections to other members: timeouts, the source address, and URL checks."""
 
-from __future__ import annotations
-
 import ipaddress
 from functools import partial
 from typing import TYPE_CHECKING

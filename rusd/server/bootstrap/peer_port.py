@@ -5,8 +5,6 @@ exists.  Their ports are open by then, but the real server isn't running yet.  W
 would wait until it times out.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

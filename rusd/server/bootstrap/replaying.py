@@ -5,8 +5,6 @@ state.  So the committed entries are applied while they are read, before Raft st
 server, the result looks like a newer snapshot.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from typing import TYPE_CHECKING

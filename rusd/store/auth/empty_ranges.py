@@ -8,8 +8,6 @@ range from ``e`` to ``d`` is permitted, and the one from ``e`` to ``c`` is not.
 So the result depends on the shape of the tree, and this module builds a tree of the same shape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 _LEFT, _RIGHT = 0, 1

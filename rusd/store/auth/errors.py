@@ -1,7 +1,5 @@
 """Access control errors."""
 
-from __future__ import annotations
-
 
 class AuthError(Exception):
     """Base class for errors involving users, roles or permissions."""

@@ -1,7 +1,5 @@
 """Passwords, which are stored as bcrypt hashes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from rusd.environment import LimitedThreads

@@ -4,8 +4,6 @@ A range of keys is a pair ``(key, range_end)`` as in etcd's API.  ``range_end`` 
 the single key, and ``b"\\0"`` means all keys from ``key`` on.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Final

@@ -3,8 +3,6 @@
 Their ``size`` attribute estimates how many bytes they would use in etcd's database.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import Final
 

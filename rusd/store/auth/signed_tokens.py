@@ -5,8 +5,6 @@ revision at login, and an expiry time.  Unlike a simple token, it can't be revok
 are refused as soon as the auth revision changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -6,8 +6,6 @@ so a request that was checked before a change can be refused after it.
 The rules match etcd's (``server/auth/store.go``).
 """
 
-from __future__ import annotations
-
 import base64
 
 from etcdpb import auth_pb2, rpc_pb2, rusd_pb2

@@ -11,8 +11,6 @@ A login goes through the log, so that every member knows the token:
 Tokens aren't part of the replicated state.  After a restart, clients must log in again, as with etcd.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol

@@ -5,8 +5,6 @@ removed in between, which Python's set does not allow.  A set also copies itself
 the event loop if the set is large.  So the keys of a large lease are sharded over many small sets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from rusd.base.sizes import SIZES, Sizes

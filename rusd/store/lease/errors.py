@@ -3,8 +3,6 @@
 Clients see the messages in :mod:`rusd.api.services.errors` instead.
 """
 
-from __future__ import annotations
-
 
 class LeaseError(Exception):
     """Base class for lease errors.  ``lease_id`` identifies the lease."""

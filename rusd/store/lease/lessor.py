@@ -13,8 +13,6 @@ This module is sans-IO.  ``now`` is a time on a monotonic clock, and :meth:`Less
 call again.  The rules and rates match etcd's (``server/lease/lessor.go``).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sized
 from typing import Any

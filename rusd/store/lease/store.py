@@ -13,8 +13,6 @@ exact keys check their records.
 The rules match etcd's (``server/lease/lessor.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final

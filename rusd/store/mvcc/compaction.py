@@ -27,8 +27,6 @@ compactions of a large store would queue up forever, because each one examines a
 :mod:`rusd.store.mvcc.garbage` decides how urgent the work is.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from bisect import bisect_right

@@ -3,8 +3,6 @@
 They are raised before anything changes.  Clients see the messages in :mod:`rusd.api.services.errors` instead.
 """
 
-from __future__ import annotations
-
 
 class MvccError(Exception):
     """Base class for key-value store errors."""

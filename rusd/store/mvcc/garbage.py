@@ -18,8 +18,6 @@ The first two thresholds grow with the store, because a compaction also examines
 The last is reached only if a reader blocks compactions for a long time, such as a very slow follower.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -24,8 +24,6 @@ returned before the compaction.  Here it stays the same.
 Source: ``server/storage/mvcc/hash.go`` and ``key_index.go`` in etcd.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

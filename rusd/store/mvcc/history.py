@@ -8,8 +8,6 @@ revision number, in chunks of 1024 revisions.
 changes by key.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, groupby

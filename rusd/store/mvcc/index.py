@@ -9,8 +9,6 @@ also holds these deleted keys.  So the number of keys in a range is the differen
 takes O(log n), and a large deletion changes only that list.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence

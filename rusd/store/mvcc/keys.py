@@ -12,8 +12,6 @@ describes: ``_lists``, ``_maxes``, ``_load``, and the index ``_index`` with its 
 is rebuilt on demand.  ``setup.cfg`` allows only the versions that have them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ So this module finds the field boundaries and counts the fields.  It descends in
 operations itself, and passes all other fields to protobuf, so the result is the same as protobuf's.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from google.protobuf.message import DecodeError, Message

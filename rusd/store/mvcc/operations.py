@@ -12,8 +12,6 @@ The requests were validated before they were proposed (:mod:`rusd.api.services.v
 Source: ``server/etcdserver/txn/txn.go`` in etcd.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ each key, so a paginated listing like Kubernetes' would take quadratic time.  Bu
 each page's count can be derived from the previous page's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -11,8 +11,6 @@ key order, so that a listing in pages doesn't take quadratic time.
 Records that compare equal are returned in key order.  In etcd, their order is random.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol

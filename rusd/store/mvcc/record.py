@@ -10,8 +10,6 @@ concatenated into a response without further encoding.
 A delete is recorded as a tombstone.  Its ``KeyValue`` has only the key, as in etcd's database.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.base.compiling import mypyc_attr

@@ -11,8 +11,6 @@ invalid input.  So the result always matches protobuf's.  Transactions are norma
 :mod:`rusd.store.mvcc.nesting`, because they can be too deep or too wide for protobuf.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -14,8 +14,6 @@ The first byte of a chunk is its kind:
 Numbers are little-endian.  :mod:`rusd.member.storage.snapshot` writes the chunks to files, with checksums.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

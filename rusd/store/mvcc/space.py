@@ -1,7 +1,5 @@
 """The space that records would take in etcd's database, and how much of it a compaction frees."""
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Sequence

@@ -16,8 +16,6 @@ A reader that pauses must either pin the store (:meth:`Store.pin`), or fetch the
 check its revision after each pause, because a compaction or a snapshot can remove what it reads.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain

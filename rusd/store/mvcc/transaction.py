@@ -8,8 +8,6 @@ A transaction that deletes a million keys takes seconds.  So slow methods also h
 lists are built separately.  They replace the old lists in the last step.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Alarms: replicated flags indicating that a member is out of space or has corrupt data."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -10,8 +10,6 @@ rule for it (:mod:`rusd.store.auth.empty_ranges`) is checked before the proposal
 The rules match etcd's (``server/etcdserver/apply/auth.go``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, cast
 

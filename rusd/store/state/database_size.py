@@ -1,7 +1,5 @@
 """The size of etcd's database file, which grows with the state but shrinks only by a defragmentation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -1,7 +1,5 @@
 """Errors raised when the state machine refuses a request from the log."""
 
-from __future__ import annotations
-
 from rusd.store.auth.errors import AuthError
 from rusd.store.lease import LeaseError
 from rusd.store.mvcc import MvccError

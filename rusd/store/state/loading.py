@@ -4,8 +4,6 @@ A snapshot from another member is loaded as it arrives.  So a bad snapshot is de
 on it, and the state and the log can be replaced together, without yielding to the event loop.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 

@@ -8,8 +8,6 @@ Large requests are applied in steps, because one long step would block the event
 state until the request is complete, and then all of its changes at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

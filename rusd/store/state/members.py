@@ -4,8 +4,6 @@ A member is added by a configuration entry.  Once it has started, it proposes an
 client URLs.  So a member without a name has never run.  Ids are computed as in etcd.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 

@@ -18,8 +18,6 @@ example) carry its term.  They are dropped if they are applied in a later term, 
 may have decided differently.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Callable

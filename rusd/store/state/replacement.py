@@ -13,8 +13,6 @@ pair the same way.  Four rules hide the intermediate state from clients:
 Both entries end with a protobuf field that their request types don't define.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, cast
 

@@ -5,8 +5,6 @@ leases and the key history can be large, so they are read in slices while later 
 chunks hold the history, and the header (a ``SnapshotHeader``) holds the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, cast
 

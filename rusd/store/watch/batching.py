@@ -9,8 +9,6 @@ The events come from the stream's pending publications, not from the history.  S
 watcher at risk of being cancelled by a compaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 

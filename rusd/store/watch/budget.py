@@ -5,8 +5,6 @@ client that uses the most memory is affected.  New watchers are refused on its l
 is closed when another stream needs the space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -19,8 +19,6 @@ have a million changes, so a slice may end in the middle of one.
 When a watcher reaches the current revision, it becomes live before any other task runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ these bytes.  Only the first few bytes of a response differ between watchers: it
 ``rpc.proto`` and ``kv.proto``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

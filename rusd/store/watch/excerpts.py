@@ -8,8 +8,6 @@ Unsent revisions keep no encoded events.  A full cache accepts no more events, a
 So if the watchers need more events than fit, most misses cost only the encoding, as without a cache.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rusd.base.sizes import Sizes

@@ -3,8 +3,6 @@
 Records belong to the store.  They are never copied or changed here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

@@ -12,8 +12,6 @@ Measured on two shared cores with Python 3.11 and 256-byte values:
 * An idle watcher uses 0.6 kB, or 1.2 kB with its own stream (``tests/store/watch/test_memory.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ The index takes up to 24 bytes per change, which is a small part of what the sto
 limit, and a block stays until its changes are compacted.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence

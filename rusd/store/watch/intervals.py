@@ -8,8 +8,6 @@ Open-ended ranges are not stored here, because a sorted list is enough for them
 (:mod:`rusd.store.watch.matching`).
 """
 
-from __future__ import annotations
-
 
 class _Node[T]:
     __slots__ = ("end", "height", "left", "max_end", "members", "right", "start")

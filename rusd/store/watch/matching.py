@@ -11,8 +11,6 @@ Watchers of the same range share one dictionary.  So even with thousands of them
 O(1), and they are returned in insertion order.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection
 from typing import Final

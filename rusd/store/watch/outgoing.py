@@ -4,8 +4,6 @@ The changes come from the publications, not from the history.  So a compaction d
 and doesn't wait for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rusd.store.watch.encoding import Message, message_size

@@ -25,8 +25,6 @@ Each change counts with its key, its value and 200 bytes, so 256 MiB are about a
 previous value is not kept.  In the reserve, each delivery also counts 1 KiB.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Turns a watcher's changes into responses.  All events leave through :class:`Responder`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 

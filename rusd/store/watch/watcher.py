@@ -13,8 +13,6 @@ A watcher is in one of these states:
 * **cancelled**: it has been removed from its stream and the hub.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 

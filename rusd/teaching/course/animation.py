@@ -1,7 +1,5 @@
 """Converts a trace into a recording for the cluster viewer (:mod:`rusd.teaching.viewer`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rusd.teaching.course import wording

@@ -1,7 +1,5 @@
 """Captures the standard streams of a learner's code during grading."""
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

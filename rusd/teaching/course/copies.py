@@ -9,8 +9,6 @@ passes if the copy rejects it, doesn't reply, or raises an exception.  Every req
 could send, because a correct Raft may rely on that.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from enum import Enum, auto

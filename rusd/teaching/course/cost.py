@@ -1,7 +1,5 @@
 """Measures a Raft's cost per command in a run without faults, and compares it with the solution's."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ The fields are named as in figures 2 and 13 of the paper.  Servers are numbered 
 
 # ruff: noqa: N815 - the names of the paper
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterable

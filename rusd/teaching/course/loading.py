@@ -4,8 +4,6 @@ The file gets its own ``random`` module, which depends only on a seed.  Its loop
 iterations, so an infinite loop is detected without a clock, at the same point on every machine.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import random

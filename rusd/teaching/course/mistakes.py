@@ -3,8 +3,6 @@
 A mistake is an edit to the solution's source, so a variant is a whole file that can be read and debugged.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from importlib.resources import files

@@ -3,8 +3,6 @@
 The bounds are in ticks, so they are the same on every machine.  They are documented on the stages' pages.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from enum import Flag, auto

@@ -8,8 +8,6 @@ the highest priority if even its coarsest description is new, and is skipped if 
 already tried.  This is best-first width search (Lipovetzky and Geffner, 2017).
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Hashable, Iterator, Sequence

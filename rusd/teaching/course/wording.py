@@ -1,7 +1,5 @@
 """Formats the course's servers, entries and messages for display."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import reprlib

@@ -1,7 +1,5 @@
 """Passes events on to listeners in batches that a web page can keep up with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

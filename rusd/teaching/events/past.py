@@ -1,7 +1,5 @@
 """Keeps a lab's event history, so that a reloaded page can go back in time."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

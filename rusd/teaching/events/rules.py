@@ -4,8 +4,6 @@ Events name the rule that explains them, so that a reader can look it up in the 
 ``docs/reference/raft-rules.md`` has the same rules with their tests.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 from importlib.resources import files

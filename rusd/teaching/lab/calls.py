@@ -4,8 +4,6 @@ The timeline in :mod:`rusd.control` can't be used for this.  It is read after th
 known only when it is appended.  Also, the load generator's writes don't go through a handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Makes client calls to the cluster for the web page, over a real connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The lab's clock, which can be slowed down or stopped."""
 
-from __future__ import annotations
-
 import math
 
 import trio

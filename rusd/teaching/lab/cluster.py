@@ -1,7 +1,5 @@
 """The lab's cluster, and the commands that control it."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The lab's command-line interface.  See ``rusd lab --help``."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Callable, Sequence

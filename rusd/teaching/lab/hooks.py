@@ -1,7 +1,5 @@
 """The lab's hooks into a server's network, its Raft node and its client calls."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Lists a member's keys for the page."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from rusd.store.mvcc import RangeRequest, evaluate

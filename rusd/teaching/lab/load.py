@@ -1,7 +1,5 @@
 """Writes to the cluster at a chosen rate."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """A lab member: a server with its own in-memory disk and a real client port."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -5,8 +5,6 @@ dropped individually.  Snapshots and the calls between members use the usual con
 (:mod:`rusd.member.peers`), on a network in memory.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence

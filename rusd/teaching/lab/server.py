@@ -24,8 +24,6 @@ With GET, ``/state`` returns the settings and addresses, and ``/keys?prefix=a`` 
 the oldest.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, Callable, Mapping
 from html import escape

@@ -1,7 +1,5 @@
 """Tracks clients' watches: their key ranges, and how many events they have received."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 

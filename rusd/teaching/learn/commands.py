@@ -3,8 +3,6 @@
 Each command and condition is a pattern.  The words in capitals stand for names, values and numbers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Sequence
 from difflib import get_close_matches

@@ -1,7 +1,5 @@
 """Turns the commands that a reader has typed at the prompt into a lesson."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from rusd.raft import Node

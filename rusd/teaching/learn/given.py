@@ -7,8 +7,6 @@ entries.  They don't prove that some run leads to exactly that state.
 "Raft" means figure 2 here, where a leader stores an entry before it sends it.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import string

@@ -4,8 +4,6 @@ Figure 3 of the paper lists these properties.  The lessons, the lab, the course 
 ``tests/raft`` all use the same checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 

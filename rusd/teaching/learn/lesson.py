@@ -22,8 +22,6 @@ The line ``== With the rule ==`` starts the lesson's normal ending, and ``== Wit
 for servers that break the rule.  A script that isn't about a rule omits the four lines after the title.
 """
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import re

@@ -3,8 +3,6 @@
 The tests use them to show what a rule is for, and that breaking it does not go unnoticed.
 """
 
-from __future__ import annotations
-
 from rusd.raft import NOBODY, Configuration, HardState, Message, Node, Progress, Role, rpcs
 
 

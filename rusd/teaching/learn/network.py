@@ -1,7 +1,5 @@
 """A network that is stepped by hand, and the lines that report on it.  The lessons and the course use it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol
 

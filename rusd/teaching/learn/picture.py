@@ -1,7 +1,5 @@
 """Diagrams of a cluster for the terminal: one line for each server, with its log."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 

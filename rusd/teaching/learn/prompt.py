@@ -1,7 +1,5 @@
 """An interactive prompt where readers can control a cluster with their own commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from shlex import quote

@@ -1,7 +1,5 @@
 """Terminal helpers: text wrapping, colours and key presses."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -12,8 +12,6 @@ modules, which :func:`page` embeds.  Read them in this order:
 * ``live.js``: the connection to a lab
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

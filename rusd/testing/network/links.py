@@ -4,8 +4,6 @@ This module has no sockets.  The proxy forwards each direction of a connection w
 add and remove rules, and several rules can be active at the same time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

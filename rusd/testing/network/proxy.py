@@ -9,8 +9,6 @@ The proxy cannot lose, duplicate or reorder messages, because TCP does not do th
 The simulation in ``tests/simulation`` can.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

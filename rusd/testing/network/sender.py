@@ -10,8 +10,6 @@ two other ways:
   can tell which process owns the other end of a loopback connection.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

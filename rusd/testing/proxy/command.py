@@ -4,8 +4,6 @@ The exit status is 1 if the proxy could not start, and 2 for invalid flags.  A s
 immediately, because it has no data to save.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import signal

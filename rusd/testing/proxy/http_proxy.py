@@ -3,8 +3,6 @@
 Each request uses its own connection to etcd.
 """
 
-from __future__ import annotations
-
 import attrs
 import h11
 import trio

@@ -1,7 +1,5 @@
 """Detects when leases granted through the proxy end, because etcd doesn't notify clients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

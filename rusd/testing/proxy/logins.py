@@ -4,8 +4,6 @@ etcd has no API to expire a token.  Instead, the proxy replaces the token with o
 that the client gets etcd's own error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from etcdpb import rpc_pb2

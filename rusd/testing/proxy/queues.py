@@ -1,7 +1,5 @@
 """Follows a Lock or Campaign through etcd's queue, which the proxy sees only from outside."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ A response is replayed only for the same token, and only if etcd still allows th
 gets a new token for each command, so it sees no stale reads.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Argument parsing and the main flow of ``rusd run``."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Starts, monitors and cleans up the processes of one ``rusd run`` invocation."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Generates the ``etcd`` and ``etcdutl`` scripts that ``rusd run`` puts first on a command's ``PATH``."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

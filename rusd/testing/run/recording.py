@@ -1,7 +1,5 @@
 """Makes an ``etcd`` started under ``rusd run --verbose`` report its last writes when it exits."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

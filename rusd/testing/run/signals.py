@@ -6,8 +6,6 @@ cases apart.  So a *witness* process waits in the same group with all signals bl
 there too, it was sent to the group.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """``--host-whitelist`` and ``--cors``: which requests from web pages are served."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.api.gateway.browsers import BrowserChecks, host_name

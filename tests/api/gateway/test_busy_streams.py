@@ -1,7 +1,5 @@
 """On every transport, streams keep up with the writers, and waiting calls are counted and end gradually."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

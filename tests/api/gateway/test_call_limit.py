@@ -1,7 +1,5 @@
 """Long calls over HTTP/1.1, and all WebSockets, count towards the limit on open calls."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.environment import Channel

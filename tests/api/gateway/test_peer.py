@@ -1,7 +1,5 @@
 """The peer port's HTTP endpoints, called the way tools and etcd members call them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

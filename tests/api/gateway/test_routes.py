@@ -1,7 +1,5 @@
 """The HTTP/1.1 side of the client and peer ports, as tools see it."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

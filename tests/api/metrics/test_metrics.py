@@ -1,7 +1,5 @@
 """``/metrics`` has etcd's names, types and labels, and its values track what the server does."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Identifying a call's user by token or by client certificate."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

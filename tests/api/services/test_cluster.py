@@ -1,7 +1,5 @@
 """The Cluster service, and the ids that etcd would compute."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Downgrades: which requests are valid, and what they do."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

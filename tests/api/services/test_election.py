@@ -1,7 +1,5 @@
 """The Election service: Campaign, Proclaim, Resign and Observe."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """Hand-encoded responses match protobuf's output byte for byte."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Where etcd breaks a promise, rusd keeps it, and logs one warning."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A call that is waiting for a quorum holds no memory once its client has cancelled it."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The standard health service."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """The KV service on a whole server: responses, headers, errors, streams and compaction."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

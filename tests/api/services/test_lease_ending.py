@@ -1,7 +1,5 @@
 """A lease and its keys disappear together, even if the revocation takes many steps."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

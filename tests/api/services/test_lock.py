@@ -1,7 +1,5 @@
 """The Lock service: the order of waiting clients, and what happens when they leave."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

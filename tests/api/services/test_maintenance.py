@@ -1,7 +1,5 @@
 """Alarms, status, hashes, defragmentation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A Txn is refused exactly when it reaches an open-ended delete, then a put that keeps a deleted key."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Which membership changes endanger the quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

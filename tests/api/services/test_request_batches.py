@@ -1,7 +1,5 @@
 """A stream's requests are read ahead while a batch is handled, up to a limit."""
 
-from __future__ import annotations
-
 import pytest
 import trio.testing
 

@@ -1,7 +1,5 @@
 """Snapshots for clients (``Maintenance/Snapshot``)."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator
 

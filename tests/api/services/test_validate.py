@@ -1,7 +1,5 @@
 """Request validation before the log: etcd's rules, in etcd's order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from types import SimpleNamespace
 

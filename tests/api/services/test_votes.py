@@ -1,7 +1,5 @@
 """When a new member gets its vote."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import attrs

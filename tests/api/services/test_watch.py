@@ -1,7 +1,5 @@
 """The Watch service: what a client receives and when, and how its requests affect other clients."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable

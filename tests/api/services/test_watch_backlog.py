@@ -1,7 +1,5 @@
 """The server creates no backlog for a watcher that reads, and serves other clients while it sends."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from unittest.mock import patch
 

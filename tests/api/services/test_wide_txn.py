@@ -1,7 +1,5 @@
 """A transaction with thousands of operations is handled in steps, with the same responses as a small one."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Long jobs share the event loop."""
 
-from __future__ import annotations
-
 import trio
 import trio.testing
 

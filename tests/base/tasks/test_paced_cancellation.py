@@ -1,7 +1,5 @@
 """Tasks that are cancelled together end a few at a time."""
 
-from __future__ import annotations
-
 import trio
 import trio.testing
 

@@ -1,7 +1,5 @@
 """Running several calls at the same time."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

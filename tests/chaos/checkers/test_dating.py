@@ -1,7 +1,5 @@
 """A violation is dated to when it became provable, so that no earlier fault is ruled out as its cause."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """One loss is one finding, and it hides nothing that it can't explain."""
 
-from __future__ import annotations
-
 import copy
 
 import attrs

@@ -1,7 +1,5 @@
 """Correct histories pass however their requests overlap.  Each kind of error is caught after any history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

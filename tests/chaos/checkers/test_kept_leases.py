@@ -1,7 +1,5 @@
 """The result says when a command's leases never expired, and claims nothing if one may have."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.checkers.limits import notes

@@ -1,7 +1,5 @@
 """Known etcd bugs are named and can be accepted, and hide no other failure."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

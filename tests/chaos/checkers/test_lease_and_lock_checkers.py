@@ -1,7 +1,5 @@
 """Leases that end too early or too late or are renewed after ending, and locks with the wrong holder."""
 
-from __future__ import annotations
-
 import attrs
 
 from chaos.checkers import judge as judging

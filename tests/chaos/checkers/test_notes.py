@@ -1,7 +1,5 @@
 """A verdict says what was checked, and what was left out."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

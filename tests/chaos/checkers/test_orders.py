@@ -1,7 +1,5 @@
 """The search for an order finishes, and its shortcuts change no result."""
 
-from __future__ import annotations
-
 import random
 from functools import cache
 

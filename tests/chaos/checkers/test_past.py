@@ -1,7 +1,5 @@
 """Reads of old revisions."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.checkers.judge import judge

@@ -1,7 +1,5 @@
 """A run that was starved or interrupted fails only for violations that it proved."""
 
-from __future__ import annotations
-
 import pkgutil
 import signal
 from pathlib import Path

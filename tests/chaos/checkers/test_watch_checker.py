@@ -1,7 +1,5 @@
 """The watch checker catches each kind of wrong delivery, and accepts everything that etcd may do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

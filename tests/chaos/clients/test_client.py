@@ -1,7 +1,5 @@
 """How the client classifies errors: the request was refused, was never sent, or has an unknown outcome."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock, Mock

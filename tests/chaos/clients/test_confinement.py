@@ -1,7 +1,5 @@
 """A confined client can neither see nor change other clients' data, whatever it asks for."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

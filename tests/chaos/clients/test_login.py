@@ -1,7 +1,5 @@
 """Clients share their logins, so that an expired token does not flood the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial

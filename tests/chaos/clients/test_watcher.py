@@ -1,7 +1,5 @@
 """The tool's own watchers: they record what they receive, and resume where they stopped."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random

@@ -1,7 +1,5 @@
 """Which parts of a member's files are corrupted, and how the damage is repaired."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

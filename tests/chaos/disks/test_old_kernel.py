@@ -4,8 +4,6 @@ The guest sees the files of this machine, but can write only to the test's folde
 own loopback interface.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A power cut rolls back a real process's unsynced changes, and nothing else."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A process's intercepted syncs can be delayed or made to fail, while its other calls work as usual."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import select

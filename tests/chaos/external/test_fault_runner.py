@@ -1,7 +1,5 @@
 """The wait before a fault, with a cluster that responds slowly."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """A slow member shows that a fault had an effect, and a busy machine does not."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 import trio

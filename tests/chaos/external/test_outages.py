@@ -1,7 +1,5 @@
 """Which outages prove that a fault had an effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from chaos.external.outages import Outages

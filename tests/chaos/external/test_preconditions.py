@@ -1,7 +1,5 @@
 """The preconditions for breaking a member, and the metrics that they rely on."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

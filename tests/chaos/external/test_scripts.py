@@ -1,7 +1,5 @@
 """The user's scripts, the flags that name them, and the example with real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """In generated worlds, a run on the user's cluster does no harm, and its verdict is correct."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.chaos.external.worlds.oracle import errors

@@ -1,7 +1,5 @@
 """A member's clocks are skewed as requested, and the lease check allows for the skew."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

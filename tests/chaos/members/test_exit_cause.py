@@ -1,7 +1,5 @@
 """The cause of a member's exit is extracted from its log, in full and without unrelated lines."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

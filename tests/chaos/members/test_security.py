@@ -1,7 +1,5 @@
 """Clients and members authenticate, and can do only what their permissions allow."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

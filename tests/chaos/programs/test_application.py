@@ -1,7 +1,5 @@
 """The user's command: its output, whether it was tested, and which of its writes were repeated."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """An application's calls are parsed from its traffic, however the bytes are split into chunks."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """The pages of a long run have all its faults, and the requests of one window."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A run becomes a recording that the page can play."""
 
-from __future__ import annotations
-
 import json
 
 from chaos.checkers.judge import judge

@@ -1,7 +1,5 @@
 """The page is well-formed, says what was found, and escapes untrusted text."""
 
-from __future__ import annotations
-
 import re
 from html.parser import HTMLParser
 from xml.dom import minidom

@@ -1,7 +1,5 @@
 """The terminal, the report and the JUnit file say why a command failed, and what they leave out."""
 
-from __future__ import annotations
-
 import html
 
 import attrs

@@ -1,7 +1,5 @@
 """How the results of scenarios become one verdict, one page and one file for CI."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from xml.etree import ElementTree
 

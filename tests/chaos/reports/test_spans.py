@@ -1,7 +1,5 @@
 """When members ran and led, and which faults were near."""
 
-from __future__ import annotations
-
 from chaos.history import PAUSED, RUNNING, STOPPED, Fault, History, Life, Status
 from chaos.reports.spans import Span, circumstances, leader_spans, pack_rows, states
 

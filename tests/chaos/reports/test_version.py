@@ -1,7 +1,5 @@
 """Reports name the version of the tested server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

@@ -1,7 +1,5 @@
 """What the tool sees of the cluster, and of itself."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

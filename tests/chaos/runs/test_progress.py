@@ -1,7 +1,5 @@
 """The progress output during a run, on a terminal and elsewhere."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

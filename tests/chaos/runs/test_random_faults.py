@@ -1,7 +1,5 @@
 """A run passes only if it has injected the faults that it was asked for."""
 
-from __future__ import annotations
-
 import re
 from unittest.mock import Mock, patch
 

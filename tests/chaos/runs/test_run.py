@@ -1,7 +1,5 @@
 """Whole runs on real processes: one rusd in the full tests, a cluster of the real etcd in the long ones."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The search for the faults that matter, on simulated runs."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

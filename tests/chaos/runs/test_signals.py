@@ -1,7 +1,5 @@
 """Signals to whole runs on real processes."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The scenario with large data: its model, its load, and its verdicts on real servers."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

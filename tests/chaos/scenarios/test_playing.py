@@ -1,7 +1,5 @@
 """Scenarios on real processes."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The scenarios on the cluster in memory."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """What a scenario does to links, and what the history says about it."""
 
-from __future__ import annotations
-
 import trio
 import trio.testing
 

@@ -1,7 +1,5 @@
 """Runs the shell scripts in a folder of their own."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

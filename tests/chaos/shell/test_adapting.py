@@ -1,7 +1,5 @@
 """The command that the guide adds to ``cluster.sh``: wiping a member's disk."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

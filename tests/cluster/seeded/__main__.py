@@ -3,8 +3,6 @@
 Prints one line for each seed that fails.  With a single seed, it prints the error with the whole trace.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

@@ -1,7 +1,5 @@
 """The faults of a seeded run.  Each one heals by itself, unless it is cancelled."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

@@ -3,8 +3,6 @@
 A stale cache fails here at once, even if no client happens to use it.
 """
 
-from __future__ import annotations
-
 from tests.support.cluster import Machine
 from tests.support.invariants import check_leases_exist
 

@@ -1,7 +1,5 @@
 """Clients that write, read and watch keys.  The checkers of ``rusd chaos`` verify their history."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from contextlib import suppress

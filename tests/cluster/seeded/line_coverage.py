@@ -1,7 +1,5 @@
 """Measures which lines of the server the seeds reach, for ``python -m tests.cluster.seeded --coverage``."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The oracle: a lock's queue contains only calls that are still waiting or have wo
 its queue.  A leftover key is allowed only in the cases that docs/reference/limits.md lists.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The oracle: a connected majority of the listed voters accepts writes.  So does a
 members were never started.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

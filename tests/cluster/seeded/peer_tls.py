@@ -3,8 +3,6 @@
 The oracle: after each member is switched, all voters accept writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

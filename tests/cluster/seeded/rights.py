@@ -4,8 +4,6 @@ The oracle: a fresh login works at every member.  A permission that was never re
 call that starts after a revocation can use it.  A running watch keeps running.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Hashable, Sequence

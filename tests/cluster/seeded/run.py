@@ -4,8 +4,6 @@ Everything is real except the network, the disks and the clock.  Unlike ``tests.
 include the code that uses Trio.  A failing run raises :class:`AssertionError`, with its trace in a note.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

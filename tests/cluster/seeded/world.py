@@ -1,7 +1,5 @@
 """The state that the parts of a seeded run share: machines, random numbers and logged-in clients."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """A snapshot from etcd 3.7.4, and helpers that load and save snapshots."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Converting the state to an etcd database file, and back."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Fixtures that build bbolt files in memory."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Writing and rereading bbolt files, and reading damaged ones."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 

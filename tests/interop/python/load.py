@@ -1,7 +1,5 @@
 """Makes many calls on one grpcio channel: ``load.py host:port``.  ../test_load.py describes the commands."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

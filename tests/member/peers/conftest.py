@@ -1,7 +1,5 @@
 """Members in one event loop, on a network in memory whose links a test can cut, stall and corrupt."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager

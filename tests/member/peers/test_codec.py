@@ -1,7 +1,5 @@
 """Every message between members survives a round trip, and invalid ones are rejected."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from typing import Any

@@ -1,7 +1,5 @@
 """The HTTP requests that a joining member makes before it has a cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Which peers a member accepts, and what it tells the ones that it rejects."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pauses between attempts to reach a peer, and between equal log lines."""
 
-from __future__ import annotations
-
 import random
 
 from rusd.member.peers import Timing

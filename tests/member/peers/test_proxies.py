@@ -1,7 +1,5 @@
 """A member whose peer's URL leads to a proxy that doesn't forward TCP."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots between members: whole or not at all, and never faster than the slower of the two."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """--raft-read-timeout and --raft-write-timeout: how long a member waits for a peer that does nothing."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

@@ -1,7 +1,5 @@
 """Members that reach each other: messages, forwards, calls, and what happens when the network fails."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A replica's core and its Raft log, driven by hand."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

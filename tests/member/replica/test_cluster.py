@@ -1,7 +1,5 @@
 """The core as one of several: forwarding, reads on followers, changes of the configuration, installing."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """A replica's core: which callers get which result, and when."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

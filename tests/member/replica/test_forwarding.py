@@ -1,7 +1,5 @@
 """Proposals that reach a leader that is deposed, has been paused, or is handing over."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb import rpc_pb2, rusd_pb2

@@ -1,7 +1,5 @@
 """Handing leadership over before a member stops, on the network in memory with a mock clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """Log lines about elections and configurations, which operators and test tools know from etcd."""
 
-from __future__ import annotations
-
 import json
 import random
 

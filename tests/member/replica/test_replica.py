@@ -1,7 +1,5 @@
 """The Trio half: what reaches the disk before a caller is answered, inline and in a thread."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

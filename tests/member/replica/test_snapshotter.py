@@ -1,7 +1,5 @@
 """Snapshots of a running server: taken under load, loaded at startup, retried, and used to trim the log."""
 
-from __future__ import annotations
-
 import math
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Whether the event loop waits for a sync, depending on how fast the disk has been."""
 
-from __future__ import annotations
-
 from rusd.member.replica import SyncPolicy
 from rusd.member.replica.writer import FAST_SYNC_SECONDS, SLOW_SYNCS
 

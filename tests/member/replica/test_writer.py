@@ -1,7 +1,5 @@
 """A received snapshot and the entries after it are written in a crash-safe order."""
 
-from __future__ import annotations
-
 import contextlib
 
 import attrs

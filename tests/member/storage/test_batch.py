@@ -1,7 +1,5 @@
 """The format of batches: they decode to the same payload, and no sector looks as if it was never written."""
 
-from __future__ import annotations
-
 import google_crc32c
 import pytest
 from hypothesis import given

@@ -4,8 +4,6 @@ The log can always be opened again.  It has all acknowledged batches, and the la
 either completely or not at all.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Iterator

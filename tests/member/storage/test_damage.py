@@ -1,7 +1,5 @@
 """A log is cut or changed at every byte: torn writes are dropped, and damage is refused."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

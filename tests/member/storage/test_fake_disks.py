@@ -1,7 +1,5 @@
 """The simulated disks: what a power cut keeps, and when an injected fault happens."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """The index of entries gives the same result as a simple list."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The contents of a batch: encoding, decoding, and refusing malformed ones."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

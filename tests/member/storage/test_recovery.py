@@ -1,7 +1,5 @@
 """Logs whose checksums are right but whose batches don't fit, and logs that change while they are read."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshot files: writing and reading, damage at every byte, and crashes at every step."""
 
-from __future__ import annotations
-
 import contextlib
 
 import google_crc32c

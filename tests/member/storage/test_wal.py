@@ -1,7 +1,5 @@
 """The write-ahead log: writing, segments, reading, deleting old segments, and failures."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Sequence

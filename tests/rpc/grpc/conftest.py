@@ -1,7 +1,5 @@
 """The server's engine connected directly to a client's HTTP/2 connection, without a network."""
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Arbitrary client requests: every stream ends, and the engine's invariants hold."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 from collections.abc import Callable

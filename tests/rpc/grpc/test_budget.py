@@ -1,7 +1,5 @@
 """The memory use (weight) of each connection, and the limit on the total."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

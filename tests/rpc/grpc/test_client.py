@@ -1,7 +1,5 @@
 """The client's side of a connection against a server that breaks the protocol, without a network."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Feeds: calls whose messages are handled in the read callback that receives them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

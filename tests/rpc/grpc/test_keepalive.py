@@ -1,7 +1,5 @@
 """How often a client may ping: grpc-go's rules, strike by strike."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

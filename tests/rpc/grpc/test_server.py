@@ -4,8 +4,6 @@ The expected texts were taken from grpc-go 1.82.1, the release etcd 3.6.14 is
 built with.
 """
 
-from __future__ import annotations
-
 import gzip
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Streams that are answered without a task until a request has to wait."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Statuses, metadata, timeouts, quoting: the small parts that end up in headers."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests that are not gRPC, on a connection for gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

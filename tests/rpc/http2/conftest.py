@@ -5,8 +5,6 @@ tested against itself.  Fixtures have session scope because they keep no state (
 hypothesis may use them).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

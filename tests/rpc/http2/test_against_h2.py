@@ -4,8 +4,6 @@ Both ends run in this process, joined by byte strings.  h2 is strict about what 
 these tests check our output as well as our parsing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Any bytes, split anywhere: nothing is raised, and the splits make no difference."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

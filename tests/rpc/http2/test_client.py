@@ -1,7 +1,5 @@
 """The client role (RFC 9113 §5.1.1, §8.1)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which header sections are valid messages (RFC 9113 §8)."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.rpc.http2.errors import MalformedMessageError

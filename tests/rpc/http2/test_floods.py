@@ -1,7 +1,5 @@
 """Each kind of flood ends its connection, and legitimate traffic does not (RFC 9113 §10.5)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Windows in both directions (RFC 9113 §5.2, §6.9)."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

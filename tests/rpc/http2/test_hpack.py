@@ -1,7 +1,5 @@
 """Header compression: RFC 7541's own examples, its errors, and the ``hpack`` library as a second opinion."""
 
-from __future__ import annotations
-
 import hpack
 import pytest
 from hpack.exceptions import HPACKDecodingError

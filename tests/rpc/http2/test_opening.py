@@ -1,7 +1,5 @@
 """How a connection begins: preface and SETTINGS (RFC 9113 §3.4, §6.5)."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """PING, GOAWAY, and the guards against floods (RFC 9113 §6.7, §6.8, §10.5)."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from typing import Any

@@ -1,7 +1,5 @@
 """Requests as a server receives them: HEADERS, CONTINUATION, DATA, trailers (RFC 9113 §6.1, §6.2, §8)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The lifecycle of a stream, and frames that arrive too late (RFC 9113 §5.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

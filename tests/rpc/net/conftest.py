@@ -1,7 +1,5 @@
 """A server on real sockets or in memory, with handlers that tests can control."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Streams that answer most messages in the read callback, and leave some to a task."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

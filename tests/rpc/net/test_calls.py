@@ -1,7 +1,5 @@
 """Calls of every kind, from our client to our server over a network in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The requirements for a client's certificate."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The certificates that the project makes pass the strict checks that Python has by default since 3.13."""
 
-from __future__ import annotations
-
 import contextlib
 import runpy
 import ssl

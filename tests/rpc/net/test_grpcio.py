@@ -1,7 +1,5 @@
 """grpcio's two clients on our server, and our client on grpcio's server."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator

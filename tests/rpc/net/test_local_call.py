@@ -1,7 +1,5 @@
 """A call in the server's own process ends, and is counted, like the same call over gRPC."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Handshakes in memory: which peers each side trusts, and which alerts it sends."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import pickle

@@ -1,7 +1,5 @@
 """Thousands of new connections at the same time don't keep the event loop from other work."""
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The task that reads for all idle connections."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """purerpc as it is installed: its client on our server, and its services behind our registry."""
 
-from __future__ import annotations
-
 import gc
 import warnings
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The server around the calls: accepting, protocol detection, bad clients, draining."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import weakref

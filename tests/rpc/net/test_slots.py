@@ -1,7 +1,5 @@
 """How descriptors are divided, and which connection makes room."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Encrypted channels: handshakes, bytes in both directions, and their ends."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from pathlib import Path

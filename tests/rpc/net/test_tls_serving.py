@@ -1,7 +1,5 @@
 """A server with a certificate: who is served, who is refused, and what the log says."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

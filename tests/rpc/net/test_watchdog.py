@@ -1,7 +1,5 @@
 """The timeouts of an HTTP/2 connection, with a clock that the test moves."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """WebSockets, with a client that writes its frames by hand so that it can break the rules."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The fields that decide who a certificate belongs to, and for how long."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """What the comparison with etcd in tests/differential/test_chains.py doesn't show."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import time

@@ -1,7 +1,5 @@
 """The verdict on each odd chain.  The expected ones are etcd's, which tests/differential asks directly."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Automatic compaction: its two schedules, alone and in a server with a manual clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb.rpc_pb2 import CORRUPT, AlarmRequest, CompactionRequest, RangeRequest

@@ -1,7 +1,5 @@
 """The cluster version that a leader chooses."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.server.background.cluster_version import InvalidTargetError, all_run, decide

@@ -1,7 +1,5 @@
 """The compactor shares its jobs with defragmentations, snapshots and later compactions."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """URLs that refer to the same addresses, and host names that take a while to appear in DNS."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Starting on an etcd data directory.  tests/interop/test_snapshots.py does the same with a real etcd."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Members that find each other through DNS or another etcd.  Both services run on loopback."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager

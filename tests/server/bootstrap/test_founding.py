@@ -1,7 +1,5 @@
 """New members: their ids, their first entries, and their queries to their peers."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Opening a member's data directory."""
 
-from __future__ import annotations
-
 import itertools
 
 import attrs

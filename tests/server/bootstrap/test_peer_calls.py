@@ -1,7 +1,5 @@
 """The source address and timeouts of calls to other members."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 

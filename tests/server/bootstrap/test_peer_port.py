@@ -1,7 +1,5 @@
 """The peer port of a member that does not belong to a cluster yet."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """A restart with a long log: the memory that it needs, and what Raft starts with."""
 
-from __future__ import annotations
-
 import contextlib
 import tracemalloc
 

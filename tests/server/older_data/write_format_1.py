@@ -6,8 +6,6 @@ The members are killed, so each has snapshot files and entries after them in its
 leases and users occur both in the snapshots and in those entries.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 import zipfile

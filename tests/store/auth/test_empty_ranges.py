@@ -1,7 +1,5 @@
 """Ranges whose end is not after their key are permitted exactly where etcd permits them."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.store.auth.permissions import KeyRanges

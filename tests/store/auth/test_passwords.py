@@ -1,7 +1,5 @@
 """Hashes of passwords: made, compared, and as other programs make them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import TypeVar

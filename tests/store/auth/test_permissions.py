@@ -1,7 +1,5 @@
 """Which keys a set of permissions covers."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """JSON Web Tokens: each sign method, what is refused, and the options of ``--auth-token=jwt,…``."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import hmac

@@ -1,7 +1,5 @@
 """Users, roles and permissions: what they allow, how they change, their size, and the work that they take."""
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Simple tokens: who they belong to, and when they stop working."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader's timers."""
 
-from __future__ import annotations
-
 import math
 import tracemalloc
 from typing import Any

@@ -1,7 +1,5 @@
 """The replicated half of leases: what exists and what is attached."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule

@@ -1,7 +1,5 @@
 """Helpers that the tests of the store share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

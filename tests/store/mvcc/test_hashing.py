@@ -3,8 +3,6 @@
 The hashes in the first test are those of an etcd 3.5.1 with the same history.
 """
 
-from __future__ import annotations
-
 import google_crc32c
 import pytest
 

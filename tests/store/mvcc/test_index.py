@@ -1,7 +1,5 @@
 """The index: deleted keys stay in it until a compaction, and must cost the readers little."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

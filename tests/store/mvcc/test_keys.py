@@ -1,7 +1,5 @@
 """Large changes of a sorted list of keys."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Transactions that are very deep or have very many fields."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.message import DecodeError
 

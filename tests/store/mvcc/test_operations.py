@@ -3,8 +3,6 @@
 They are applied by the state machine, as in a server.  It has several paths for a Txn.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb import rpc_pb2

@@ -1,7 +1,5 @@
 """Dumps and hashes run together with compactions, and a replaced store is complete or refuses to be read."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """No step of a large job grows with the number of keys, because it would block the event loop."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb.rpc_pb2 import TxnRequest

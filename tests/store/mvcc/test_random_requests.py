@@ -3,8 +3,6 @@
 The pages are so small that a few dozen keys take the paths that are meant for millions.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

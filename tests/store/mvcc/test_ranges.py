@@ -1,7 +1,5 @@
 """Range requests: filters, order, limit and ``more``, at once and in slices."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb import rpc_pb2

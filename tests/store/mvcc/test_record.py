@@ -1,7 +1,5 @@
 """The encoding of ``KeyValue`` is the same as that of the protobuf library."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

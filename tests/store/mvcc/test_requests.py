@@ -1,7 +1,5 @@
 """The requests that are decoded without protobuf: the result must always be the same as protobuf's."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from functools import partial

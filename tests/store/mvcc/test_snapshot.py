@@ -1,7 +1,5 @@
 """Writing and loading the history of a store, and refusing damaged dumps."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Reads, writes and compaction, with the corner cases of etcd."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

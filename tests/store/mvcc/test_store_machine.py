@@ -5,8 +5,6 @@ jobs during which writes happen, and dumps that are loaded again.  After each on
 its own invariants.
 """
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

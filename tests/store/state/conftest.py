@@ -1,7 +1,5 @@
 """Requests of every kind for the state machine, as the services let them through."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.message import Message
 from hypothesis import strategies as st

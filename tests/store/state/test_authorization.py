@@ -1,7 +1,5 @@
 """Access control when entries are applied."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A request is charged for the keys that it handles, so that many small requests share one time slice."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

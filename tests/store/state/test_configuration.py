@@ -1,7 +1,5 @@
 """Configuration changes, as they are applied from the log."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, call
 
 import pytest

@@ -1,7 +1,5 @@
 """The size of the database grows with the state, and shrinks only by a defragmentation."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb import rpc_pb2

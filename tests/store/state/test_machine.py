@@ -1,7 +1,5 @@
 """The state machine: nothing that is accepted raises, and equal logs make equal states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock, call

@@ -1,7 +1,5 @@
 """The two entries that replace a permission act as one, wherever the log or the commit index ends."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -3,8 +3,6 @@
 This uses the requests and the model of the server simulation without its servers, so it is a quick test.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import closing

@@ -3,8 +3,6 @@
 Here every request is treated as large, and every time slice is as short as possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import GeneratorType
 from typing import Any

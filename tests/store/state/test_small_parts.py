@@ -1,7 +1,5 @@
 """Proposals as bytes, members and their ids, alarms."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Taking a snapshot of the state and loading it again, while writes continue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock, call

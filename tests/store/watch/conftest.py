@@ -1,7 +1,5 @@
 """A store with a watch hub, and clients that decode their responses with protobuf."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import pytest

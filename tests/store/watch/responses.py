@@ -1,7 +1,5 @@
 """Helpers for inspecting watch responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from etcdpb import rpc_pb2

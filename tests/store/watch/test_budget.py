@@ -1,7 +1,5 @@
 """The limit on the memory of all watchers: which stream is refused, and which is evicted."""
 
-from __future__ import annotations
-
 import weakref
 
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes

@@ -1,7 +1,5 @@
 """Compare the hand-encoded responses with protobuf's encoding."""
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import given

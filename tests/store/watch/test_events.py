@@ -1,7 +1,5 @@
 """The events of a watch stream: how they are grouped into responses, ``prev_kv``, and fragments."""
 
-from __future__ import annotations
-
 import pytest
 
 from etcdpb import kv_pb2

@@ -1,7 +1,5 @@
 """Watchers share their encoded events, and get the same responses as a lone watcher."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import tracemalloc

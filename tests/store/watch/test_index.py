@@ -1,7 +1,5 @@
 """Watchers that resume share one index of the history, whose cost has no jump."""
 
-from __future__ import annotations
-
 import gc
 import random
 import tracemalloc

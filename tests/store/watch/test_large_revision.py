@@ -1,7 +1,5 @@
 """A watcher that is up to date gets a large revision, whatever is compacted in the meantime."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -5,8 +5,6 @@ must receive, in order.  A response must contain the next events of that list, i
 duplicates or gaps.  A watch may end early only if a compaction removed events that it needed.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

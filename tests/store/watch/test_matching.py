@@ -1,7 +1,5 @@
 """Finding the watchers of a key."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """What an idle watcher costs."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """If a bug would repeat a revision or skip a live delivery, the stream fails instead."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

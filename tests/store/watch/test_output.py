@@ -1,7 +1,5 @@
 """Waking and pulling, falling behind, being overtaken, and what the hub keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """Watches of a compacted revision that changed a key twice, and so lost an event."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.base.sizes import Sizes

@@ -1,7 +1,5 @@
 """Progress notifications: requested or periodic, and never ahead of the events that they cover."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.store.watch.stream import MAX_PROGRESS_MARKS

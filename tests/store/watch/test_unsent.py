@@ -1,7 +1,5 @@
 """What the hub keeps for a client that doesn't read: how many responses, and how much memory."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 

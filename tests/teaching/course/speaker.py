@@ -3,8 +3,6 @@
 It shares no protocol code with the grader, so that a bug in that code can't cancel itself out.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import random

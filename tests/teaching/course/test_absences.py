@@ -1,7 +1,5 @@
 """Absence runs find mistakes that need several rare events on one server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An animation's last frame says what went wrong, and highlights the server and the entry."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

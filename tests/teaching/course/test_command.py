@@ -1,7 +1,5 @@
 """``rusd course``, as a learner uses it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

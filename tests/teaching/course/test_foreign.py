@@ -1,7 +1,5 @@
 """A Raft in another language gets the same verdicts, and a program that misbehaves gets a clear message."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Each mistake fails in its stage, and no correct Raft fails."""
 
-from __future__ import annotations
-
 import re
 import statistics
 from pathlib import Path

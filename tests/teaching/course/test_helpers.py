@@ -1,7 +1,5 @@
 """Helper processes take on some of a check's runs, and never change its result."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from itertools import islice

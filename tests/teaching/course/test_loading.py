@@ -1,7 +1,5 @@
 """A learner's file runs the same way each time, and its errors report their line."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stage 8, in which servers are added and removed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

@@ -1,7 +1,5 @@
 """The solution explains its rules, and no comment gives a mistake away."""
 
-from __future__ import annotations
-
 import ast
 import re
 from importlib.resources import files

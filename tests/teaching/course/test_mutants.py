@@ -1,7 +1,5 @@
 """The mutation testing benchmark."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``rusd course serve``: real clients on a learner's Raft, while its leader is killed."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

@@ -1,7 +1,5 @@
 """Correct Rafts that are organised differently from the solution.  Each is an edit to its source."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from rusd.teaching.course import mistakes

@@ -1,7 +1,5 @@
 """Batches stay small however much happens, and slow listeners are reset."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rusd.teaching.events.feed import MAX_BATCHES, MAX_CHANGES, MAX_MESSAGES, Batch, Feed

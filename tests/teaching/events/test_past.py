@@ -1,7 +1,5 @@
 """A lab's event history is bounded, and drops messages first."""
 
-from __future__ import annotations
-
 from rusd.teaching.events.past import Past
 
 

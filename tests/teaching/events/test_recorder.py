@@ -1,7 +1,5 @@
 """The recorder reports changes in nodes, so that their state can be rebuilt from its events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rusd.raft import Entry, Message, MessageType, Node

@@ -1,7 +1,5 @@
 """Requests, responses and log entries have short descriptions."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.message import Message
 

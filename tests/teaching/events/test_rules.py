@@ -1,7 +1,5 @@
 """Tests that the rules that events name agree with the code and with docs/reference/raft-rules.md."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A stale response is a violation, unless the client allowed it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The lab's cluster obeys its commands, and its events report what happened."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

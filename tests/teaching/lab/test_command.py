@@ -1,7 +1,5 @@
 """``rusd lab`` as its users see it: the page, its API, and clients with their own etcdctl."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """The ``rusd learn`` command."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

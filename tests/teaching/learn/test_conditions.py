@@ -1,7 +1,5 @@
 """A lesson never confirms a false expectation about an entry, however the entry is written."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.teaching.learn.lesson import parse

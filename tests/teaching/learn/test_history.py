@@ -1,7 +1,5 @@
 """The history's checks that raise exceptions, for callers that drive nodes themselves."""
 
-from __future__ import annotations
-
 import pytest
 
 from rusd.teaching.learn.history import History, SafetyViolation

@@ -1,7 +1,5 @@
 """Every lesson is a test: it passes, and without its rule it ends differently."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Lessons recorded as animated web pages."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

@@ -3,8 +3,6 @@
 The browser talks to the lab over real sockets.  The lab's clock moves only in :meth:`Learner.wait`.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re

@@ -1,7 +1,5 @@
 """A recording in a browser: what the page says and shows."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The report and the recording of a failed chaos run, in a browser."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The page with a live lab: a leader is cut off, another one is elected, and the logs agree again."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The pages that ``rusd learn --page`` writes, in a browser."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The parts of the page that need no browser, tested by Node."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A link blocks, delays or throttles data according to its rules, until they are removed."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

@@ -1,7 +1,5 @@
 """The proxy between members, on loopback: bytes pass, are held one way, break, or vanish."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

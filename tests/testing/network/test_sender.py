@@ -1,7 +1,5 @@
 """Identifying a connection's sender from its HTTP/1.1 or HTTP/2 headers, or from the process table."""
 
-from __future__ import annotations
-
 import os
 import socket
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """``rusd fault-proxy`` in front of rusd.  tests/interop runs it in front of a real etcd."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """Which reads get stale responses, and how many responses are cached."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

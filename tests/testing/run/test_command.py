@@ -1,7 +1,5 @@
 """``rusd run``: what its command gets, how signals reach it, and what is left afterwards."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -61,8 +61,6 @@ that time, the schedule passes.  Otherwise the bug is reported, provided that th
 the worker normally keeps this key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """A service must retry a failed call, even if it makes that call only once in a run without faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """Tells a service that has given up in a long outage from one that may still be backing off."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import pairwise

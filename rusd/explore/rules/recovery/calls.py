@@ -1,7 +1,5 @@
 """After a fault, a service must resume its periodic reads and writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from rusd.control.calls import KeyRange

@@ -1,7 +1,5 @@
 """Measures how long the services take to recover from the faults in one fault window."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Mapping
 
 from rusd.control.methods import WATCH

@@ -1,7 +1,5 @@
 """After a fault, a service must recreate the keys that it normally keeps alive with a lease."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from rusd.control.calls import KeyRange

@@ -10,8 +10,6 @@ be simpler, but it makes searches up to four times as long and misses a service 
 lease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import takewhile
 

@@ -1,7 +1,5 @@
 """Chooses the advice for a service that does not recover."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from rusd.control.methods import LOGIN

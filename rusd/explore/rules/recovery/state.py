@@ -1,7 +1,5 @@
 """Tracks what has happened to a service since it was hit by the faults in the current fault window."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """After a fault, a service must reopen its usual watches, unless it has a good reason not to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from rusd.control.calls import KeyRange

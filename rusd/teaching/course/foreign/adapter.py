@@ -1,7 +1,5 @@
 """Adapts a program that speaks the course's protocol to the interface of a learner's Python class."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The JSON encoding of entries, snapshots and messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The languages that have a skeleton and a solution, and how a learner's Raft in each is built."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Extracts the learner's frames from the stack dump that a Go or Rust program prints when it exits."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

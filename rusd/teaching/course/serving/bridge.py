@@ -1,7 +1,5 @@
 """A server's Raft node that delegates all decisions to a learner's Raft."""
 
-from __future__ import annotations
-
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Protocol
 

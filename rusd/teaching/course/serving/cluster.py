@@ -1,7 +1,5 @@
 """The lab whose members run a learner's Raft."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any

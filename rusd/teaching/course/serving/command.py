@@ -1,7 +1,5 @@
 """The ``rusd course serve`` command."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from functools import partial

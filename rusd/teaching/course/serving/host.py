@@ -1,7 +1,5 @@
 """The disk, network and state machine provided to a learner's Raft when it runs in a real server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

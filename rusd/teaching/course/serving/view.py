@@ -1,7 +1,5 @@
 """The web page's view of the learner's Raft."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any

@@ -5,8 +5,6 @@ across the cluster.  So nearly all faults here hit S1, while the other servers m
 as stale as possible.  In a cluster of five, S2 is absent too.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager

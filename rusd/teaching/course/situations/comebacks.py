@@ -6,8 +6,6 @@ tried.  Second, a move that brings S1 up to date also tells S1 what is committed
 requests do no harm.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import product
 

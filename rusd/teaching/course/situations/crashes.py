@@ -1,7 +1,5 @@
 """The scripted runs for stage 3."""
 
-from __future__ import annotations
-
 from rusd.teaching.course.situations.director import Director, Situation
 from rusd.teaching.course.world import Kind
 

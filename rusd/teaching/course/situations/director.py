@@ -1,7 +1,5 @@
 """The high-level steps used by scenarios, random runs and the search."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from rusd.teaching.course.interface import (

@@ -1,7 +1,5 @@
 """The scripted runs for stage 1."""
 
-from __future__ import annotations
-
 from rusd.teaching.course.situations.director import Director
 from rusd.teaching.course.world import Kind
 

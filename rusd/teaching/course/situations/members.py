@@ -1,7 +1,5 @@
 """The scripted runs for stage 8.  S1, S2 and S3 are the initial members."""
 
-from __future__ import annotations
-
 from rusd.teaching.course.situations.director import Director
 from rusd.teaching.course.world import Kind
 

@@ -1,7 +1,5 @@
 """The log replication scenarios, for stages 2, 4 and 5."""
 
-from __future__ import annotations
-
 from rusd.teaching.course.situations.director import MORE_THAN_A_BATCH, Director, Situation
 from rusd.teaching.course.world import Kind
 

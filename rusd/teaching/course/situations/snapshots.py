@@ -1,7 +1,5 @@
 """The scripted runs for stage 6."""
 
-from __future__ import annotations
-
 from rusd.teaching.course.situations.director import MAX_ROUNDS, Director, Situation
 from rusd.teaching.course.world import Kind
 

@@ -1,7 +1,5 @@
 """Runs with random faults."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

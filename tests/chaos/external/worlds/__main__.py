@@ -3,8 +3,6 @@
 Prints one line for each error that the tool makes.  For a single seed, it prints the whole trace.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import traceback

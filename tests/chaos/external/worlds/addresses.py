@@ -1,7 +1,5 @@
 """The network as the tool sees it: the addresses that the user gives, and the proxies behind them."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import suppress
 

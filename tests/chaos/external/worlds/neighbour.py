@@ -1,7 +1,5 @@
 """The owner of the cluster, who has data and users in it, and keeps using it during the run."""
 
-from __future__ import annotations
-
 import trio
 
 from etcdpb import auth_pb2, rpc_pb2

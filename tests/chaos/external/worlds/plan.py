@@ -1,7 +1,5 @@
 """The choices that a seed makes: the cluster, the addresses, the scripts, and what else happens."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The user's ``--break`` and ``--heal``, which act on the cluster in memory."""
 
-from __future__ import annotations
-
 import trio
 
 from chaos.external.scripts import Invocation

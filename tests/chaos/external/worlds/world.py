@@ -1,7 +1,5 @@
 """A user's cluster in memory, and the truth about it: which member was down when, and which script ran."""
 
-from __future__ import annotations
-
 import math
 from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The model's users and roles, and what they may do.  This shares no code with rusd's access control."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

@@ -1,7 +1,5 @@
 """Clients that manage accounts, raise alarms and take part in an election."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

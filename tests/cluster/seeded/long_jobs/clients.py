@@ -1,7 +1,5 @@
 """Clients that make long calls, and have the oracle check each response."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import AsyncIterator

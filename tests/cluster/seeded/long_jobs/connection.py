@@ -1,7 +1,5 @@
 """A client's connection to one member, and its checked writes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The faults that hit members while their long jobs run.  Each lasts for an ``async with`` block."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress

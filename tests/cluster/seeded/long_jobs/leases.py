@@ -4,8 +4,6 @@ The oracle: a lease lasts for its TTL after its grant, and after each renewal.  
 before it has applied its backlog.  From then on, it gives each lease its TTL, or the time of its checkpoint.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The new member gets a snapshot or the whole log while the other jobs run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

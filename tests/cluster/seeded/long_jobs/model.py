@@ -1,7 +1,5 @@
 """What etcd would respond after each entry of the committed log.  This shares no code with rusd's store."""
 
-from __future__ import annotations
-
 import math
 import operator
 import struct

@@ -3,8 +3,6 @@
 A failed check raises :class:`AssertionError`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence

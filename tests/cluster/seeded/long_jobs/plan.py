@@ -1,7 +1,5 @@
 """What a seed chooses before its run: the cluster, the step sizes and the clients."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

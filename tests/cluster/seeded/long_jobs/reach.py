@@ -1,7 +1,5 @@
 """Counts how often each job or fault began while another job on the same member was between two steps."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from itertools import product

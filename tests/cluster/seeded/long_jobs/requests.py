@@ -1,7 +1,5 @@
 """Random requests on a few hundred keys, from ``k/000`` on."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Clients that use the same few keys, leases, users and roles again and again, in any order."""
 
-from __future__ import annotations
-
 import random
 
 from google.protobuf.message import Message

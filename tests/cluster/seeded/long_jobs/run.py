@@ -10,8 +10,6 @@ It has four phases:
 :mod:`.plan` has a seed's choices, :mod:`.clients` the jobs, and :mod:`.oracle` the checks of their results.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Callable, Iterator

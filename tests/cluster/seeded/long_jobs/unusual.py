@@ -1,7 +1,5 @@
 """Clients that send invalid requests, delete open-ended ranges, and prepare a downgrade."""
 
-from __future__ import annotations
-
 import itertools
 
 from google.protobuf.message import Message

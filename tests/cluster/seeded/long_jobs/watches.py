@@ -1,7 +1,5 @@
 """Checks the responses on one watch stream against the model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import zip_longest
 
