@@ -7,14 +7,11 @@ import json
 import secrets
 import shutil
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import attrs
+lazy from playwright.sync_api import Page
 
 from benchmarks.servers import BenchmarkError
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 _FLAGS = ("--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1")
 

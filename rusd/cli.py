@@ -12,17 +12,14 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.util import find_spec
 from io import TextIOWrapper
-from typing import TYPE_CHECKING, NoReturn
+from types import ModuleType
+from typing import NoReturn
 
 from rusd.base.default_signals import GO_STATUS, end_at, unblock, use_default_actions
 from rusd.isolation import restart
 from rusd.version import platform_problem, version_text
-
-if TYPE_CHECKING:
-    from types import ModuleType
-
-    from rusd.config import UsageError
-    from rusd.environment import Hooks
+lazy from rusd.config import UsageError
+lazy from rusd.environment import Hooks
 
 MODULES = {
     "run": "rusd.testing.run.command",

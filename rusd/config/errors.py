@@ -4,14 +4,11 @@ Nothing here prints or exits.  The ``rusd`` command does that, using the informa
 """
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import attrs
 
 from rusd.base.values import frozen
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
+lazy from rusd.base.logs import Logger
 
 EXIT_BAD_CONFIGURATION = 1
 EXIT_BAD_FLAG = 2

@@ -1,14 +1,12 @@
 """The interface that tests use to access a server's state, in this process or behind the proxy."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
-
-if TYPE_CHECKING:
-    from rusd.control.readers import Reader
+lazy from rusd.control.readers import Reader
 
 
 class Item(Protocol):

@@ -8,16 +8,14 @@ second endpoint.
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 import trio
 
 from rusd.environment import Channel, Listener
-
-if TYPE_CHECKING:
-    from rusd.rpc.grpc import Call
-    from rusd.rpc.net import HttpRequest
+lazy from rusd.rpc.grpc import Call
+lazy from rusd.rpc.net import HttpRequest
 
 
 class Origin(NamedTuple):

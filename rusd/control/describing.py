@@ -5,7 +5,7 @@ Values are shown only with ``values=True``, because they may be secret.  Passwor
 
 import json
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
@@ -14,10 +14,8 @@ from rusd.base.words import counted
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import WATCH
 from rusd.control.values import show_value
-
-if TYPE_CHECKING:
-    from rusd.control.entries import Entry
-    from rusd.rpc.grpc import StatusError
+lazy from rusd.control.entries import Entry
+lazy from rusd.rpc.grpc import StatusError
 
 LISTED = 16
 """The maximum number of comparisons, operations, keys or events shown per message."""

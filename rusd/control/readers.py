@@ -6,7 +6,7 @@ Unlike a :class:`~.backend.Backend`, a reader reads past revisions, limits every
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import trio
 from google.protobuf.message import Message
@@ -18,9 +18,7 @@ from rusd.store.lease import LeaseNotFoundError, NotPrimaryError
 from rusd.store.mvcc import CompactedError, FutureRevisionError
 from rusd.store.mvcc.index import newest_at
 from rusd.store.mvcc.record import Record
-
-if TYPE_CHECKING:
-    from rusd.store.mvcc import Store
+lazy from rusd.store.mvcc import Store
 
 Version = Record | kv_pb2.KeyValue
 """A key after one of its changes.  ``version`` is 0 after a deletion."""

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from contextlib import nullcontext
 from itertools import chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qsl
 
 import trio
@@ -25,9 +25,7 @@ from rusd.control.server import Commands
 from rusd.control.status import FailureDetails, Status
 from rusd.control.wire import JSON, Codec, encode_calls, in_parts, json_array
 from rusd.rpc.net import HttpRequest, HttpResponse
-
-if TYPE_CHECKING:
-    from rusd.control.page.routes import PageRoutes
+lazy from rusd.control.page.routes import PageRoutes
 
 Command = Callable[..., Any]
 

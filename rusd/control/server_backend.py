@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
@@ -21,9 +20,7 @@ from rusd.store.lease import LeaseExistsError, LeaseNotFoundError
 from rusd.store.mvcc import CompactedError, DeleteResult, PutResult, TxnResult
 from rusd.store.mvcc.requests import decode_txn_lazily
 from rusd.store.state import NOSPACE, RequestKind
-
-if TYPE_CHECKING:
-    from rusd.control.readers import Reader
+lazy from rusd.control.readers import Reader
 
 _KINDS: Mapping[type[Message], RequestKind] = {
     rpc_pb2.PutRequest: RequestKind.PUT,

@@ -12,7 +12,8 @@ over from a common snapshot.
 """
 
 import json
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import attrs
 from google.protobuf.message import DecodeError
@@ -32,15 +33,11 @@ from rusd.store.auth.tokens import Identity
 from rusd.store.state import STATE_ERRORS, Member, RequestKind, StateMachine
 from rusd.store.state.errors import AlarmError
 from rusd.store.state.proposal import DECODERS
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from etcdpb import rusd_pb2
-    from rusd.environment import Disk
-    from rusd.etcd_files.bbolt import Database
-    from rusd.etcd_files.log import EtcdLog
-    from rusd.store.state.proposal import AnyRequest
+lazy from etcdpb import rusd_pb2
+lazy from rusd.environment import Disk
+lazy from rusd.etcd_files.bbolt import Database
+lazy from rusd.etcd_files.log import EtcdLog
+lazy from rusd.store.state.proposal import AnyRequest
 
 V2_WARNING = "this etcd has stored v2 API keys, which rusd does not support; they were not migrated"
 

@@ -7,15 +7,12 @@ recent ones are in the log.
 import contextlib
 import json
 import posixpath
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
 from etcdpb import etcd_log_pb2
-
-if TYPE_CHECKING:
-    from rusd.environment import Disk
-    from rusd.etcd_files.log import EtcdEntry
+lazy from rusd.environment import Disk
+lazy from rusd.etcd_files.log import EtcdEntry
 
 _KEYS = "1"
 """The directory in the v2 tree that holds client keys.  The members are in "0"."""

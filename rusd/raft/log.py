@@ -22,13 +22,10 @@ deletes entries that conflict with its leader's log (§5.3).
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from rusd.base.compiling import mypyc_attr
 from rusd.raft.errors import InvariantViolation
-
-if TYPE_CHECKING:
-    from rusd.raft.messages import Entry
+from rusd.raft.messages import Entry
 
 DEFAULT_MAX_ENTRIES = 5_000
 DEFAULT_MAX_BYTES = 16 * 1024 * 1024

@@ -7,10 +7,10 @@ started.
 import contextlib
 import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from google.protobuf import text_format
 from google.protobuf.message import DecodeError
+lazy from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.printable import printable
@@ -23,9 +23,6 @@ from rusd.member.storage.segment import read_batches
 from rusd.raft import Entry, EntryType, HardState, decode_configuration
 from rusd.store.mvcc.requests import as_message
 from rusd.store.state import proposal
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
 MAX_REQUEST_CHARACTERS = 200
 """The maximum number of characters to show for each request."""

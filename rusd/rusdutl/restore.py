@@ -6,7 +6,6 @@ first log entries, because both are derived from ``--initial-cluster`` and ``--i
 
 import os
 import sys
-from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -23,9 +22,7 @@ from rusd.server.bootstrap.addresses import Addresses
 from rusd.server.bootstrap.creating import create_member, replay
 from rusd.server.bootstrap.founding import found
 from rusd.store.state import StateMachine
-
-if TYPE_CHECKING:
-    from rusd.config import Config
+lazy from rusd.config import Config
 
 
 @attrs.frozen

@@ -15,7 +15,6 @@ entries.  So they are connected to it once they exist (:meth:`Replica.connect
 import math
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -74,17 +73,15 @@ from rusd.store.lease import Lessor, minimum_ttl
 from rusd.store.state import RequestKind
 from rusd.store.state import snapshot as state_snapshot
 from rusd.store.watch import WatchHub
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Environment
-    from rusd.member.storage import SnapshotMarker
-    from rusd.server.bootstrap.founding import PeerQueries
-    from rusd.server.bootstrap.opening import LocalMember
-    from rusd.server.listeners import Endpoint, Listeners
-    from rusd.server.security import Security
-    from rusd.store.state import StateMachine
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Environment
+lazy from rusd.member.storage import SnapshotMarker
+lazy from rusd.server.bootstrap.founding import PeerQueries
+lazy from rusd.server.bootstrap.opening import LocalMember
+lazy from rusd.server.listeners import Endpoint, Listeners
+lazy from rusd.server.security import Security
+lazy from rusd.store.state import StateMachine
 
 REQUEST_BASE_TIMEOUT_SECONDS = 5.0
 """The request timeout is this value plus two election timeouts, as in etcd."""

@@ -2,15 +2,12 @@
 
 from collections.abc import Callable
 from contextlib import closing
-from typing import TYPE_CHECKING
 
 from rusd.base.steps import Steps, TimeBudget, is_steps, start
 from rusd.store.state import RequestKind
-
-if TYPE_CHECKING:
-    from rusd.member.replica import Machine
-    from rusd.store.auth.tokens import Identity
-    from rusd.store.state.proposal import AnyRequest
+lazy from rusd.member.replica import Machine
+lazy from rusd.store.auth.tokens import Identity
+lazy from rusd.store.state.proposal import AnyRequest
 
 
 class MachineWithCrashPoints:

@@ -10,7 +10,6 @@ A server shuts down on request, or when its member is removed from the cluster.
 """
 
 import contextlib
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -24,9 +23,7 @@ from rusd.server.bootstrap.founding import lost_data
 from rusd.server.listeners import StartError
 from rusd.store.state import RequestKind
 from rusd.version import ETCD_VERSION, short
-
-if TYPE_CHECKING:
-    from rusd.server.components import Components
+lazy from rusd.server.components import Components
 
 REMOVAL_DELAY_SECONDS = 1.0
 """How long a removed member keeps running, so that the client that removed it gets a response."""

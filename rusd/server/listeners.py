@@ -7,7 +7,6 @@ port 0 is resolved to a real port before ids and advertised URLs are derived fro
 import errno
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -15,10 +14,8 @@ from rusd.base.values import frozen
 from rusd.config import Config, with_ports
 from rusd.environment import Environment, Listener, descriptor_limit
 from rusd.rpc.net.slots import RESERVED_DESCRIPTORS, Shares, share_descriptors
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Url
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Url
 
 
 class StartError(Exception):

@@ -1,18 +1,16 @@
 """Keeps auth tokens in sync with changes to users, and logs access control changes."""
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
+
+lazy from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.store.auth.tokens import Login
 from rusd.store.state import RequestKind
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from rusd.base.logs import Logger
-    from rusd.member.replica import Replica
-    from rusd.store.auth.tokens import Tokens
-    from rusd.store.state import StateMachine
+lazy from rusd.base.logs import Logger
+lazy from rusd.member.replica import Replica
+lazy from rusd.store.auth.tokens import Tokens
+lazy from rusd.store.state import StateMachine
 
 
 class Logins:

@@ -5,28 +5,25 @@ entries.  Both run synchronously in the event loop, so they must return quickly.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from rusd.store.state import Member, Observer
+from google.protobuf.message import Message
+
+from rusd.api.services import Context, Quota
+from rusd.api.services.watch import WatchService
+from rusd.base.logs import Logger
+from rusd.base.steps import Steps, TimeBudget
+from rusd.environment import Clock
+from rusd.member.replica import Replica, Snapshotter
+from rusd.rpc.net import Flusher
+from rusd.server.background.compaction import Compactor
+from rusd.server.background.leases import LeaseExpiry
+from rusd.server.logins import Logins
+from rusd.store.lease import Lessor
+from rusd.store.mvcc import Compaction, Record
+from rusd.store.state import Member, Observer, RequestKind, StateMachine
+from rusd.store.watch import WatchHub
 from rusd.version import ETCD_VERSION, storage_version
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from rusd.api.services import Context, Quota
-    from rusd.api.services.watch import WatchService
-    from rusd.base.logs import Logger
-    from rusd.base.steps import Steps, TimeBudget
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica, Snapshotter
-    from rusd.rpc.net import Flusher
-    from rusd.server.background.compaction import Compactor
-    from rusd.server.background.leases import LeaseExpiry
-    from rusd.server.logins import Logins
-    from rusd.store.lease import Lessor
-    from rusd.store.mvcc import Compaction, Record
-    from rusd.store.state import RequestKind, StateMachine
-    from rusd.store.watch import WatchHub
 
 LEARNER_PATHS = frozenset(
     {b"/etcdserverpb.KV/Range", b"/etcdserverpb.Maintenance/Status", b"/etcdserverpb.Maintenance/Snapshot"}

@@ -18,7 +18,7 @@ import warnings
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 import attrs
 import trio
@@ -41,10 +41,8 @@ from rusd.server.restarts import Restartable, serve_restartable
 from rusd.server.server import Server
 from rusd.server.stack_dump import dump_stacks_at_signals
 from rusd.version import build_name
-
-if TYPE_CHECKING:
-    from rusd.control.api import ControlPort
-    from rusd.control.crash_points import CrashPoints
+lazy from rusd.control.api import ControlPort
+lazy from rusd.control.crash_points import CrashPoints
 
 THREAD_SWITCH_SECONDS = 0.0002
 

@@ -3,19 +3,16 @@
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import attrs
 import trio
 
 from rusd.environment.system.ports import ports_kept
 from rusd.server.server import Server, serve
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config, Url
-    from rusd.environment import Environment
-    from rusd.server.components import Components
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config, Url
+lazy from rusd.environment import Environment
+lazy from rusd.server.components import Components
 
 _MAJORITY_SECONDS = 3.0
 

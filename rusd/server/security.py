@@ -4,7 +4,6 @@ import os
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -16,11 +15,9 @@ from rusd.rpc.net.certificates import HTTP2_SUITES, TlsSettings, read_file
 from rusd.rpc.net.self_signed import CERTIFICATE_FILE, KEY_FILE, make_certificate
 from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.server.listeners import StartError
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config, Url
-    from rusd.environment import Environment
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config, Url
+lazy from rusd.environment import Environment
 
 
 @frozen

@@ -7,7 +7,7 @@ formatted only if it is logged.
 import json
 from collections.abc import Iterator, MutableSequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
@@ -22,11 +22,9 @@ from rusd.store.mvcc.nesting import parse
 from rusd.store.mvcc.operations import read_only
 from rusd.store.mvcc.requests import RangeRequest, Request, TxnRequest, WideTxn, as_message
 from rusd.store.state import RequestKind
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock
-    from rusd.store.state.proposal import AnyRequest
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Clock
+lazy from rusd.store.state.proposal import AnyRequest
 
 SLOW_APPLY = "apply request took too long"
 MAX_CHARACTERS = 4096

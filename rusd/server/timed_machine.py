@@ -1,19 +1,15 @@
 """Measures how long the state machine takes to apply each request."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from rusd.base.histogram import Histogram, doubling
+from rusd.base.logs import Logger
 from rusd.base.steps import Steps, TimeBudget, is_steps
+from rusd.member.replica import Machine
 from rusd.server.slow_requests import is_success, log_applied
-from rusd.store.state import STATE_ERRORS
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.member.replica import Machine
-    from rusd.store.auth.tokens import Identity
-    from rusd.store.state import RequestKind
-    from rusd.store.state.proposal import AnyRequest
+from rusd.store.auth.tokens import Identity
+from rusd.store.state import STATE_ERRORS, RequestKind
+from rusd.store.state.proposal import AnyRequest
 
 
 class TimedMachine:

@@ -2,14 +2,12 @@
 
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rusd.testing.faulty import FaultyServer
 from rusd.testing.patched_python import real_files
 from rusd.testing.with_data import WithData
-
-if TYPE_CHECKING:
-    from rusd.explore.runs.trial import Run
+lazy from rusd.explore.runs.trial import Run
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, TypeVar, cast
 from urllib.parse import urlsplit
 
 import attrs
@@ -21,13 +21,11 @@ from rusd.testing.event_loop import EventLoop
 from rusd.testing.handles import Address, Delay, Failure, Held, Outage, name_of
 from rusd.testing.patched_python import real_files
 from rusd.testing.threads import EndingThreads
-
-if TYPE_CHECKING:
-    from rusd.control.api import ControlPort
-    from rusd.control.backend import LocalState
-    from rusd.control.routes import Routes
-    from rusd.control.watches import Watch
-    from rusd.testing.proxy.grpc_proxy import ProxyControl
+lazy from rusd.control.api import ControlPort
+lazy from rusd.control.backend import LocalState
+lazy from rusd.control.routes import Routes
+lazy from rusd.control.watches import Watch
+lazy from rusd.testing.proxy.grpc_proxy import ProxyControl
 
 T = TypeVar("T")
 

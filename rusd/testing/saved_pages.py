@@ -6,14 +6,11 @@ import os
 import re
 import traceback
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from rusd.base.private_files import private
 from rusd.testing.patched_python import real_files
-
-if TYPE_CHECKING:
-    from rusd.control.status import FailureDetails
-    from rusd.testing.with_block import WithBlock
+lazy from rusd.control.status import FailureDetails
+lazy from rusd.testing.with_block import WithBlock
 
 FOLDER_VARIABLE = "RUSD_TIMELINE_DIR"
 

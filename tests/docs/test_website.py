@@ -6,14 +6,11 @@ import sys
 import tomllib
 from html.parser import HTMLParser
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
+lazy from playwright.sync_api import Page as Tab
 
 from scripts.website import PAGES, titles, with_marked_flags
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page as Tab
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -5,7 +5,7 @@ The instructions also let the host, which uses the connection's API, act between
 
 import contextlib
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rusd.rpc.http2 import NoNewStreamsError
 from tests.fuzz.encoder import Encoder
@@ -29,9 +29,7 @@ from tests.fuzz.peer_view import (
     frame,
 )
 from tests.fuzz.source import Source
-
-if TYPE_CHECKING:
-    from tests.fuzz.frames import Harness
+lazy from tests.fuzz.frames import Harness
 
 PEER_FIELDS: Final[tuple[Fields, ...]] = (
     REQUEST,

@@ -6,16 +6,13 @@ import subprocess
 import urllib.request
 from base64 import b64encode
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
+lazy from playwright.sync_api import Page
 
 from tests.interop.conftest import RUN_SECONDS, run
 from tests.support.prepare import ETCD3GW, RUSD_AND_ETCD3GW, python_with
 from tests.support.processes import Server
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.interop
 

@@ -4,8 +4,6 @@ Each request acts as a separate client, so any two requests may overlap.  Values
 is read identifies the request that wrote it.
 """
 
-from typing import TYPE_CHECKING
-
 import attrs
 from google.protobuf.message import Message
 
@@ -18,11 +16,9 @@ from tests.simulation import properties
 from tests.simulation.model import Outcome, Value, change_of, outcome_of
 from tests.simulation.properties import Violation
 from tests.support.requests import decoded
-
-if TYPE_CHECKING:
-    from tests.simulation.host import SimulatedMachine
-    from tests.simulation.process import Process
-    from tests.simulation.world import World
+lazy from tests.simulation.host import SimulatedMachine
+lazy from tests.simulation.process import Process
+lazy from tests.simulation.world import World
 
 KEYS = tuple(b"k%d" % number for number in range(6))
 EVERYTHING = (b"\0", b"\0")

@@ -2,7 +2,6 @@
 
 import contextlib
 from functools import partial
-from typing import TYPE_CHECKING
 
 from etcdpb import rusd_pb2
 from rusd.member.replica import ReplicaError
@@ -13,12 +12,10 @@ from tests.simulation.network import NO_MESSAGE_FAULTS, MessageFaults
 from tests.simulation.process import READ_TIMEOUT_MILLISECONDS
 from tests.simulation.schedule import CHANGED
 from tests.simulation.watchers import Watcher
-
-if TYPE_CHECKING:
-    from tests.simulation.host import SimulatedMachine
-    from tests.simulation.process import Process
-    from tests.simulation.schedule import Decision
-    from tests.simulation.world import World
+lazy from tests.simulation.host import SimulatedMachine
+lazy from tests.simulation.process import Process
+lazy from tests.simulation.schedule import Decision
+lazy from tests.simulation.world import World
 
 
 def _transfer(process: Process, target: int) -> None:

@@ -1,7 +1,6 @@
 """A simulated machine: a disk that survives crashes, and a process that does not."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -12,9 +11,7 @@ from tests.simulation import properties
 from tests.simulation.durable import Durable
 from tests.simulation.process import Killed, Process
 from tests.simulation.properties import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.world import World
+lazy from tests.simulation.world import World
 
 
 @attrs.frozen

@@ -4,17 +4,13 @@ It must elect a leader in bounded time and few terms, serve requests, bring all 
 keep its leader.  All times are counted in ticks of the simulated cluster.
 """
 
-from typing import TYPE_CHECKING
-
 from rusd.member.replica.leadership import LATE_TICKS
 from rusd.raft import Configuration
 from tests.simulation import properties
 from tests.simulation.properties import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.faults import Faults
-    from tests.simulation.process import Process
-    from tests.simulation.world import World
+lazy from tests.simulation.faults import Faults
+lazy from tests.simulation.process import Process
+lazy from tests.simulation.world import World
 
 SETTLING_TIMEOUTS = 2.5
 """Election timeouts to wait for the messages that the faults delayed."""

@@ -5,17 +5,14 @@ the one guarantee that rusd needs from a transport: a forwarded proposal arrives
 """
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 import attrs
 
 from rusd.member.replica.forwarding import Forward
 from rusd.raft import Entry, Message
-
-if TYPE_CHECKING:
-    from tests.simulation.coverage import Coverage
-    from tests.simulation.scheduler import Chance, Scheduler
-    from tests.simulation.trace import Trace
+lazy from tests.simulation.coverage import Coverage
+lazy from tests.simulation.scheduler import Chance, Scheduler
+lazy from tests.simulation.trace import Trace
 
 MIN_DELAY, MAX_DELAY = 1, 8
 """The latency without faults, in milliseconds."""

@@ -6,7 +6,6 @@ between their steps: a sync takes a while, and applying lags behind.
 
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from rusd.member.replica.applier import ENTRY_COST
 from rusd.member.replica.forwarding import Forward
@@ -14,9 +13,7 @@ from rusd.member.replica.streak import Streak
 from rusd.member.replica.writer import write_ready
 from rusd.raft import Entry, EntryType, Message, Ready, Snapshot
 from rusd.store.state import proposal
-
-if TYPE_CHECKING:
-    from tests.simulation.process import Process
+lazy from tests.simulation.process import Process
 
 
 class Writer:

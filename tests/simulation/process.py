@@ -10,7 +10,6 @@ import functools
 import random
 from collections.abc import Callable, Iterator, Sequence
 from types import GeneratorType
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message as Request
 
@@ -37,10 +36,8 @@ from tests.simulation.durable import found_by
 from tests.simulation.model import Outcome, outcome_of
 from tests.simulation.safety import ObservedLog
 from tests.simulation.snapshots import Snapshots, Transfer
-
-if TYPE_CHECKING:
-    from tests.simulation.host import SimulatedMachine
-    from tests.simulation.world import World
+lazy from tests.simulation.host import SimulatedMachine
+lazy from tests.simulation.world import World
 
 DIRECTORY = "/data"
 SEGMENT_BYTES = 32 * 1024

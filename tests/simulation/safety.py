@@ -6,18 +6,15 @@ anything from it.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from rusd.raft import Configuration, Entry, EntryType, Log, Message, MessageType, Role, decode_configuration
 from rusd.store.mvcc import Record
 from tests.simulation import properties
 from tests.simulation.model import Change, Model, Outcome, change_of
 from tests.simulation.properties import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.coverage import Coverage
-    from tests.simulation.durable import Durable
-    from tests.simulation.process import Process
+lazy from tests.simulation.coverage import Coverage
+lazy from tests.simulation.durable import Durable
+lazy from tests.simulation.process import Process
 
 _REPLIES = frozenset({MessageType.VOTE_RESPONSE, MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE})
 

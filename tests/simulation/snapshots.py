@@ -1,7 +1,6 @@
 """The snapshots of one process: taking them, sending them to lagging followers, and installing them."""
 
 import contextlib
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -10,9 +9,7 @@ from rusd.member.storage import SnapshotMarker
 from rusd.member.storage.snapshot import SnapshotName
 from rusd.raft import Configuration, Message, Role, Snapshot
 from rusd.store.state import snapshot as state_snapshot
-
-if TYPE_CHECKING:
-    from tests.simulation.process import Process
+lazy from tests.simulation.process import Process
 
 TRANSFER_MILLISECONDS = 60
 

@@ -2,17 +2,15 @@
 
 import inspect
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rusd.member.replica.forwarding import Forward
 from rusd.raft import Entry, Message, MessageType, Node
 from rusd.teaching.events.recorder import TYPES, Event, Recorder
 from rusd.teaching.events.requests import describe_entry, describe_request
 from rusd.teaching.events.rules import described_rules
-
-if TYPE_CHECKING:
-    from tests.simulation.process import Process
-    from tests.simulation.schedule import Decision
+lazy from tests.simulation.process import Process
+lazy from tests.simulation.schedule import Decision
 
 HEARTBEATS = frozenset({MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESPONSE})
 

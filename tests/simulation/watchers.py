@@ -5,18 +5,14 @@ by revision.  A progress notification may report a revision only after all event
 After a compaction, a watcher may miss only the compacted events.
 """
 
-from typing import TYPE_CHECKING
-
 from etcdpb import rpc_pb2
 from rusd.store.watch import WatchStream
 from tests.simulation import properties
 from tests.simulation.model import Change, Value
 from tests.simulation.properties import Violation
-
-if TYPE_CHECKING:
-    from etcdpb import kv_pb2
-    from tests.simulation.process import Process
-    from tests.simulation.world import World
+lazy from etcdpb import kv_pb2
+lazy from tests.simulation.process import Process
+lazy from tests.simulation.world import World
 
 RANGES = ((b"\0", b"\0"), (b"k0", b""), (b"k1", b"k4"), (b"k3", b"\0"))
 

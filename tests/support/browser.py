@@ -1,14 +1,11 @@
 """Fixtures for a headless Chromium, driven by Playwright."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import pytest
+lazy from playwright.sync_api import Browser, ConsoleMessage, Page
 
 from tests.support.tools import missing, program
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Browser, ConsoleMessage, Page
 
 FLAGS = [
     "--disable-gpu",

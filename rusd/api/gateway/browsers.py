@@ -14,17 +14,14 @@ gRPC clients and the peer port aren't affected, because web pages can't talk to 
 
 import json
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
 
 import attrs
 
 from rusd.api.responses import text_response
 from rusd.rpc.net import HttpHandler, HttpRequest, HttpResponse
 from rusd.rpc.net.http import WebSocketResponse
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.rpc.net.http import Header
+lazy from rusd.base.logs import Logger
+lazy from rusd.rpc.net.http import Header
 
 ANY = "*"
 

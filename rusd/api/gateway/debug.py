@@ -2,15 +2,12 @@
 
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from rusd.api.responses import method_not_allowed
 from rusd.environment.system.usage import process_usage
 from rusd.raft import Flow, Role
 from rusd.rpc.net import HttpRequest, HttpResponse
-
-if TYPE_CHECKING:
-    from rusd.member.replica import Replica
+lazy from rusd.member.replica import Replica
 
 ROLES = {
     Role.FOLLOWER: "StateFollower",

@@ -1,15 +1,11 @@
 """In-process calls from the gateway to the server's own gRPC methods."""
 
-from typing import TYPE_CHECKING
-
 import trio
 
 from rusd.rpc.net.local_call import LocalCalls
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Environment
-    from rusd.rpc.net import Server
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Environment
+lazy from rusd.rpc.net import Server
 
 
 class InternalCalls:

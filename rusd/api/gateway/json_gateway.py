@@ -14,7 +14,7 @@ import re
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, closing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from urllib.parse import unquote
 
 import trio
@@ -30,13 +30,11 @@ from rusd.rpc.http2.hpack import FIELD_OVERHEAD
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.rpc.net.http import WebSocket, WebSocketResponse
 from rusd.store.mvcc.nesting import parse
-
-if TYPE_CHECKING:
-    from rusd.api.gateway.internal_calls import InternalCalls
-    from rusd.base.tasks.long_work import LongWork
-    from rusd.environment import Threads
-    from rusd.rpc.net.http import Header
-    from rusd.rpc.net.local_call import LocalCall
+lazy from rusd.api.gateway.internal_calls import InternalCalls
+lazy from rusd.base.tasks.long_work import LongWork
+lazy from rusd.environment import Threads
+lazy from rusd.rpc.net.http import Header
+lazy from rusd.rpc.net.local_call import LocalCall
 
 Texts = AsyncGenerator[tuple[str, bool]]
 """Chunks of JSON text, each paired with a flag that is true if the chunk ends a message."""

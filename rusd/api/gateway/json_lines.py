@@ -8,18 +8,15 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Generator, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
 from rusd.api.gateway.protojson import encode, encode_elements
 from rusd.base.tasks.shared_slice import SharedSlice
 from rusd.store.mvcc.nesting import parse
 from rusd.store.watch.encoding import message_size
-
-if TYPE_CHECKING:
-    from rusd.api.gateway.paths import Method
-    from rusd.rpc.grpc.framing import Payload
-    from rusd.rpc.net.local_call import LocalCall
+lazy from rusd.api.gateway.paths import Method
+lazy from rusd.rpc.grpc.framing import Payload
+lazy from rusd.rpc.net.local_call import LocalCall
 
 LARGE_BYTES = 16 * 1024
 """Converting a message of this size takes about a millisecond.  Larger ones are converted in slices."""

@@ -3,17 +3,14 @@
 import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING
 
 import trio
 
 from rusd.api.gateway.protojson import JsonError, JsonReader, has_more_values
 from rusd.environment import LimitedThreads
 from rusd.rpc.grpc import Code, StatusError
-
-if TYPE_CHECKING:
-    from rusd.api.gateway.paths import Method
-    from rusd.environment import Threads
+lazy from rusd.api.gateway.paths import Method
+lazy from rusd.environment import Threads
 
 SMALL_REQUEST_BYTES = 1024
 """Reading a request of this size takes a few milliseconds at most, whatever it contains."""

@@ -7,7 +7,6 @@ Paths, status codes and messages match etcd's (``server/etcdserver/api/etcdhttp/
 """
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
@@ -24,9 +23,7 @@ from rusd.rpc.grpc import Call, StatusError
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.mvcc import MvccError
 from rusd.store.state import Member
-
-if TYPE_CHECKING:
-    from rusd.api.services import Context, Services
+lazy from rusd.api.services import Context, Services
 
 LEASE_REQUEST_BYTES = 64 * 1024
 """The maximum body size of a lease request."""

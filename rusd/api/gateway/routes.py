@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -12,12 +11,10 @@ from rusd.api.responses import json_response, method_not_allowed
 from rusd.rpc.net import HttpHandler, HttpRequest, HttpResponse
 from rusd.rpc.net.http import WebSocketResponse
 from rusd.version import ETCD_VERSION, storage_version
-
-if TYPE_CHECKING:
-    from rusd.api.gateway.internal_calls import InternalCalls
-    from rusd.base.tasks.long_work import LongWork
-    from rusd.environment import Threads
-    from rusd.member.replica import Replica
+lazy from rusd.api.gateway.internal_calls import InternalCalls
+lazy from rusd.base.tasks.long_work import LongWork
+lazy from rusd.environment import Threads
+lazy from rusd.member.replica import Replica
 
 MAX_VALUES = 100_000
 """The maximum number of JSON values in a request body, unless the request limits are raised.

@@ -7,7 +7,6 @@ is a list of named checks: ``/readyz/linearizable_read`` runs a single one,
 
 import json
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
 from rusd.api.responses import NOSNIFF, TEXT, method_not_allowed, not_found
@@ -15,9 +14,7 @@ from rusd.api.services.errors import from_state
 from rusd.member.replica import Replica, ReplicaError, RequestTimeoutError
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state import CORRUPT, NOSPACE, StateMachine, alarm_name
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
+lazy from rusd.base.logs import Logger
 
 Check = Callable[[], Awaitable[None]]
 

@@ -3,15 +3,12 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
-from typing import TYPE_CHECKING
 
 from rusd.api.metrics.definitions import METRICS
 from rusd.base.histogram import Histogram, doubling
 from rusd.rpc.grpc import HandlerKind, Method, Registry
 from rusd.store.state import RequestKind
-
-if TYPE_CHECKING:
-    from rusd.api.metrics.page import MetricSources
+lazy from rusd.api.metrics.page import MetricSources
 
 OPERATIONS = {
     RequestKind.COMPACT: "Compaction",

@@ -7,19 +7,16 @@ A lagging member has stale users and permissions.  It can catch up before it che
 (:mod:`rusd.api.services.catching_up`).
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rusd.api.services import errors
 from rusd.api.services.catching_up import NEWER_TOKEN, UNKNOWN_LOGIN, CatchingUp
+from rusd.member.replica import Replica
 from rusd.rpc.grpc import Call
 from rusd.store.auth.errors import AuthError
-from rusd.store.auth.tokens import Identity
-
-if TYPE_CHECKING:
-    from rusd.member.replica import Replica
-    from rusd.store.auth.passwords import Passwords
-    from rusd.store.auth.tokens import Tokens
-    from rusd.store.state import StateMachine
+from rusd.store.auth.passwords import Passwords
+from rusd.store.auth.tokens import Identity, Tokens
+from rusd.store.state import StateMachine
 
 _BEARER: Final = b"Bearer "
 

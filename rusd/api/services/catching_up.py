@@ -16,7 +16,7 @@ the call arrived, because that index could miss a change that the client has alr
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -24,10 +24,8 @@ from rusd.api.services import errors
 from rusd.base.values import frozen
 from rusd.member.replica import LeaderChangedError, ReplicaError, RequestTimeoutError
 from rusd.rpc.grpc import StatusError
-
-if TYPE_CHECKING:
-    from rusd.member.replica import Replica
-    from rusd.store.state import StateMachine
+lazy from rusd.member.replica import Replica
+lazy from rusd.store.state import StateMachine
 
 
 class When(Enum):

@@ -7,7 +7,6 @@ time.  Rules and messages match etcd's (``server/etcdserver/v3_server.go`` and `
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
@@ -15,9 +14,7 @@ from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.rpc.grpc import StatusError
 from rusd.store.state import RequestKind
 from rusd.version import downgrade_target, parse_version, short
-
-if TYPE_CHECKING:
-    from rusd.api.services.context import Context
+lazy from rusd.api.services.context import Context
 
 
 class Downgrade:

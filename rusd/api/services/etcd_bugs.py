@@ -5,13 +5,10 @@ time that a request could have triggered such a bug.  ``docs/reference/compatibi
 name.
 """
 
+from collections.abc import Callable
 from enum import Enum
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rusd.base.logs import Logger
+lazy from rusd.base.logs import Logger
 
 WARNING = "etcd 3.7.5 has a bug here that rusd does not have"
 

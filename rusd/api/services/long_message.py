@@ -6,7 +6,7 @@ is never in memory.  But gRPC sends a message's size first, so the record sizes 
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -14,9 +14,7 @@ from rusd.base.steps import CHEAP, Steps, TimeBudget
 from rusd.base.wire import varint
 from rusd.rpc.grpc import AnswerParts, LongAnswer
 from rusd.store.mvcc import Record
-
-if TYPE_CHECKING:
-    from rusd.base.tasks.long_work import LongWork
+lazy from rusd.base.tasks.long_work import LongWork
 
 _MEASURE_COST = 1 / 8
 """The cost of measuring one record's size, in time budget units."""

@@ -16,7 +16,7 @@ So a transaction succeeds only if it reaches none of the added operations, and t
 response.  Its nesting depth is unchanged, and each branch grows by at most one operation.
 """
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
@@ -30,10 +30,8 @@ from rusd.store.mvcc.nesting import parse
 from rusd.store.mvcc.operations import comparisons_steps
 from rusd.store.mvcc.requests import DeleteRangeRequest, Operation, PutRequest, TxnRequest, WideTxn
 from rusd.store.state import RequestKind
-
-if TYPE_CHECKING:
-    from rusd.api.services.context import Context
-    from rusd.store.mvcc.ranges import View
+lazy from rusd.api.services.context import Context
+lazy from rusd.store.mvcc.ranges import View
 
 _FAR_REVISION = 1 << 62
 

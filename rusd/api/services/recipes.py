@@ -18,7 +18,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from operator import attrgetter
-from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 import trio
@@ -36,11 +35,9 @@ from rusd.rpc.grpc.status import deadline_exceeded
 from rusd.store.mvcc import Record, Store, evaluate_steps
 from rusd.store.mvcc.index import prefix_end
 from rusd.store.mvcc.requests import decode_delete_range, decode_range, decode_txn
-
-if TYPE_CHECKING:
-    from rusd.api.services.context import Context
-    from rusd.api.services.kv import KVService
-    from rusd.api.services.lease import LeaseService
+lazy from rusd.api.services.context import Context
+lazy from rusd.api.services.kv import KVService
+lazy from rusd.api.services.lease import LeaseService
 
 DEFAULT_TTL_SECONDS = 60
 """The TTL of the lease that is created when the caller doesn't provide one."""

@@ -8,15 +8,12 @@ The rules and messages match etcd's (``server/etcdserver/server.go`` and ``api/m
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from rusd.api.services import errors
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica
-    from rusd.store.state import Member, Members
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica import Replica
+lazy from rusd.store.state import Member, Members
 
 HEALTHY_SECONDS = 5.0
 """How long a member must have been continuously reachable to count as connected."""

@@ -5,15 +5,13 @@ A request consists of a method name and a payload.  The result is a response, an
 """
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from rusd.api.services import errors
 from rusd.member.replica.peers import PeerError, PeerSilentError
 from rusd.rpc.grpc import Code, StatusError
-
-if TYPE_CHECKING:
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica import Replica
 
 RETRY_SECONDS = 0.05
 """How long to wait before resending a request to a leader that didn't respond."""

@@ -13,7 +13,7 @@ immediately.
 """
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -22,12 +22,10 @@ from rusd.member.replica import ReplicaError
 from rusd.rpc.grpc import StatusError
 from rusd.store.auth.errors import AuthError, NoPasswordError
 from rusd.store.auth.tokens import Identity
-
-if TYPE_CHECKING:
-    from etcdpb import rpc_pb2
-    from rusd.api.services.access import Access
-    from rusd.rpc.grpc import Call
-    from rusd.store.watch.stream import WatchStream
+lazy from etcdpb import rpc_pb2
+lazy from rusd.api.services.access import Access
+lazy from rusd.rpc.grpc import Call
+lazy from rusd.store.watch.stream import WatchStream
 
 MAX_WAITING_DENIALS: Final = 3
 SERIES_GAP_SECONDS: Final = 1.0

@@ -1,12 +1,10 @@
 """Deadlines measured on the environment's clock, which may differ from Trio's."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import trio
 
-if TYPE_CHECKING:
-    from rusd.environment import Clock
+lazy from rusd.environment import Clock
 
 
 async def finish_by[T](clock: Clock, deadline: float, work: Callable[[], Awaitable[T]]) -> T:

@@ -3,7 +3,7 @@
 import json
 import struct
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.message import DecodeError
 
@@ -19,9 +19,7 @@ from rusd.store.mvcc.record import KV_FIELD, put_record, tombstone_record
 from rusd.store.mvcc.snapshot import encode_end, encode_header, encode_records
 from rusd.store.mvcc.store import NEVER_COMPACTED
 from rusd.store.state.loading import Loading
-
-if TYPE_CHECKING:
-    from rusd.store.state import StateMachine
+lazy from rusd.store.state import StateMachine
 
 _REVISION = struct.Struct(">QcQ")
 _TOMBSTONE = b"t"

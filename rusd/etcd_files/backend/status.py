@@ -1,16 +1,12 @@
 """Compute what ``etcdutl snapshot status`` shows."""
 
-from typing import TYPE_CHECKING
-
 import attrs
 import google_crc32c
 from google.protobuf.message import DecodeError
 
 from etcdpb import kv_pb2
 from rusd.etcd_files.bbolt import DatabaseError
-
-if TYPE_CHECKING:
-    from rusd.etcd_files.bbolt import Database
+lazy from rusd.etcd_files.bbolt import Database
 
 _REVISION_BYTES = 8
 _PUT_KEY_BYTES = 17

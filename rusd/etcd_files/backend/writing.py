@@ -6,17 +6,15 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.steps import Steps, TimeBudget
 from rusd.etcd_files.bbolt import Writer
+from rusd.store.lease import LeaseState
+from rusd.store.mvcc import Record
 from rusd.store.mvcc.hashing import revision_key
-
-if TYPE_CHECKING:
-    from rusd.store.lease import LeaseState
-    from rusd.store.mvcc import Record
-    from rusd.store.state.snapshot import Cut
+from rusd.store.state.snapshot import Cut
 
 _RECORD_COST: Final = 2
 """The cost of writing one record.  See :mod:`rusd.base.steps`."""

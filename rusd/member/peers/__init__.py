@@ -19,9 +19,6 @@ context        settings and callbacks shared by these modules
 Peers with ``https`` URLs are reached over TLS (:mod:`rusd.rpc.net.tls`).
 """
 
-from typing import TYPE_CHECKING
-
-from rusd.base.lazy import lazy_exports
 from rusd.member.peers.address import address_of
 from rusd.member.peers.context import peer_limits
 from rusd.member.peers.identity import DataLoss, Identity
@@ -30,8 +27,8 @@ from rusd.member.peers.service import PeerHandler
 from rusd.member.peers.transport import PeerTransport
 from rusd.member.replica.peers import PeerError
 
-if TYPE_CHECKING:
-    from rusd.member.peers.http import fetch_downgrade_enabled, fetch_members, fetch_removed, fetch_version
+# A single-member cluster never needs these.
+lazy from rusd.member.peers.http import fetch_downgrade_enabled, fetch_members, fetch_removed, fetch_version
 
 __all__ = [
     "DataLoss",
@@ -47,7 +44,3 @@ __all__ = [
     "fetch_version",
     "peer_limits",
 ]
-
-# These are imported on first use, because a single-member cluster never needs them.
-_QUERIES = ("fetch_downgrade_enabled", "fetch_members", "fetch_removed", "fetch_version")
-__getattr__, __dir__ = lazy_exports(__name__, dict.fromkeys(_QUERIES, "rusd.member.peers.http"))

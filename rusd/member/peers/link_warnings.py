@@ -1,14 +1,11 @@
 """etcd's warnings about the link to a peer.  Runbooks search the log for these messages and fields."""
 
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from rusd.member.peers.pacing import LogThrottle
 from rusd.raft import MessageType
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.raft import Message
+lazy from rusd.base.logs import Logger
+lazy from rusd.raft import Message
 
 UNHEALTHY = "prober detected unhealthy status"
 CLOCK_DRIFT = "prober found high clock drift"

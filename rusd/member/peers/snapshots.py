@@ -21,7 +21,7 @@ sends an empty response at short intervals while data arrives.  Each of these re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
 from struct import Struct
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 import google_crc32c
 
@@ -33,10 +33,8 @@ from rusd.member.peers.identity import NEWCOMER_METADATA
 from rusd.member.replica.peers import Inbox, PeerError
 from rusd.raft import Message
 from rusd.rpc.grpc import EndOfRequests, Requests, StatusError
-
-if TYPE_CHECKING:
-    from rusd.member.peers.channel import PeerChannel
-    from rusd.rpc.grpc.server_call import StreamCall
+lazy from rusd.member.peers.channel import PeerChannel
+lazy from rusd.rpc.grpc.server_call import StreamCall
 
 PIECE_BYTES = 1024 * 1024
 """The maximum number of data bytes per message.  Checksumming them takes well under a millisecond.

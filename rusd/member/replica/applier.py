@@ -6,7 +6,7 @@ that proposed it, if that caller is waiting on this member.
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import BYTES_PER_RECORD, Steps, TimeBudget, is_steps
@@ -15,11 +15,9 @@ from rusd.member.replica.errors import RequestTimeoutError, SupersededError
 from rusd.member.replica.future import Callback
 from rusd.member.replica.machine import Machine
 from rusd.raft import Configuration, Entry, EntryType, Node, Snapshot, decode_configuration
+from rusd.store.auth.tokens import Identity
 from rusd.store.state import STATE_ERRORS, RequestKind, proposal, replacement
-
-if TYPE_CHECKING:
-    from rusd.store.auth.tokens import Identity
-    from rusd.store.state.proposal import AnyRequest
+from rusd.store.state.proposal import AnyRequest
 
 ENTRY_COST: Final = 4
 """The cost of a small entry, including its response, in :meth:`Applier.apply` budget units.

@@ -7,15 +7,12 @@ on ticks, so they add no cost to requests.  A line can therefore come one heartb
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from rusd.base.byte_sizes import readable_size
 from rusd.raft import Role
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock
-    from rusd.member.replica.core import Core
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica.core import Core
 
 LATE_HEARTBEAT = (
     "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"

@@ -1,12 +1,11 @@
 """The interface between a replica and the state machine."""
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from rusd.base.steps import TimeBudget
-    from rusd.store.auth.tokens import Identity
-    from rusd.store.state import RequestKind
-    from rusd.store.state.proposal import AnyRequest
+lazy from rusd.base.steps import TimeBudget
+lazy from rusd.store.auth.tokens import Identity
+lazy from rusd.store.state import RequestKind
+lazy from rusd.store.state.proposal import AnyRequest
 
 
 class Machine(Protocol):

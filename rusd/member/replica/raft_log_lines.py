@@ -8,13 +8,8 @@ A status that lasts only for a moment is not logged.  For example, the only memb
 immediately, so the output contains "became leader", but not "became candidate".
 """
 
-from typing import TYPE_CHECKING
-
-from rusd.raft import NOBODY, Role
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.raft import Configuration, Node
+from rusd.base.logs import Logger
+from rusd.raft import NOBODY, Configuration, Node, Role
 
 
 class RaftLogLines:

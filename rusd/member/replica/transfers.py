@@ -24,7 +24,6 @@ import contextlib
 import errno
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 from google.protobuf.message import DecodeError
@@ -44,19 +43,17 @@ from rusd.raft import Flow, Role, Snapshot
 from rusd.store.mvcc import SnapshotFormatError
 from rusd.store.state.loading import Loading
 from rusd.store.state.snapshot import cut
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.base.tasks.long_work import LongWork
-    from rusd.environment import Environment, Threads
-    from rusd.member.replica.peers import Peers
-    from rusd.member.replica.replica import Replica
-    from rusd.member.replica.snapshotter import Snapshotter
-    from rusd.member.storage.datadir import DataDir
-    from rusd.member.storage.snapshot import SnapshotWriter
-    from rusd.raft import Message
-    from rusd.store.mvcc import Dump
-    from rusd.store.state import StateMachine
+lazy from rusd.base.logs import Logger
+lazy from rusd.base.tasks.long_work import LongWork
+lazy from rusd.environment import Environment, Threads
+lazy from rusd.member.replica.peers import Peers
+lazy from rusd.member.replica.replica import Replica
+lazy from rusd.member.replica.snapshotter import Snapshotter
+lazy from rusd.member.storage.datadir import DataDir
+lazy from rusd.member.storage.snapshot import SnapshotWriter
+lazy from rusd.raft import Message
+lazy from rusd.store.mvcc import Dump
+lazy from rusd.store.state import StateMachine
 
 STALL_TIMEOUT_SECONDS = 30.0
 """How long the leader keeps entries for a follower that stalls after receiving a snapshot."""

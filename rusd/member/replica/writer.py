@@ -17,22 +17,19 @@ from contextlib import aclosing
 from datetime import timedelta
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 import trio
 
 from rusd.base.histogram import Histogram, doubling
+from rusd.base.logs import Logger
 from rusd.base.tasks.signal import Signal
+from rusd.environment import Environment
 from rusd.environment.threads import StandbyThread
 from rusd.member.replica.streak import Streak
-from rusd.member.storage import SnapshotMarker, StorageError, WalFailedError
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Environment
-    from rusd.member.storage import Wal
-    from rusd.raft import HardState, Ready, Snapshot
+from rusd.member.storage import SnapshotMarker, StorageError, Wal, WalFailedError
+from rusd.raft import HardState, Ready, Snapshot
 
 FAST_SYNC_SECONDS: Final = 0.003
 """A sync that takes longer than this counts as slow.

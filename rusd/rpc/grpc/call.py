@@ -9,14 +9,11 @@ This module does no I/O.  :mod:`rusd.rpc.net.streams` implements the protocols.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from rusd.rpc.grpc.framing import Payload
 from rusd.rpc.grpc.metadata import Header, Metadata, from_headers
 from rusd.rpc.grpc.status import StatusError
-
-if TYPE_CHECKING:
-    pass
 
 
 class Call:

@@ -10,16 +10,14 @@ import json
 import os
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
 from rusd.base.logs import Logger
 from rusd.base.values import frozen
 from rusd.environment import Resolver, Threads
-
-if TYPE_CHECKING:
-    from rusd.rpc.net.openssl import Context
+lazy from rusd.rpc.net.openssl import Context
 
 CIPHER_SUITES: Final = {  # Go's name → OpenSSL's
     "TLS_RSA_WITH_AES_128_CBC_SHA": "AES128-SHA",

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING
 from typing import Protocol as Interface
 
 import trio
@@ -32,9 +31,7 @@ from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.slots import Slots
 from rusd.rpc.net.sniff import Protocol, WaitReadable, receive_some, sniff, wait_readable
 from rusd.rpc.net.timer import Timer
-
-if TYPE_CHECKING:
-    from rusd.rpc.net.tls import TlsListener
+from rusd.rpc.net.tls import TlsListener
 
 _ACCEPTED_AT_ONCE = 16
 _ACCEPTING_SECONDS = 0.0003

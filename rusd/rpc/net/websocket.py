@@ -13,7 +13,6 @@ This module adds features that trio-websocket doesn't expose, partly by using th
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import h11
 import trio
@@ -21,13 +20,11 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.connection import Connection
 from wsproto.frame_protocol import CloseReason, FrameProtocol, Opcode
 from wsproto.utilities import RemoteProtocolError
+lazy from trio_websocket import WebSocketConnection
 
 from rusd.environment import Channel
 from rusd.rpc.net.http import HttpRequest
 from rusd.rpc.net.limits import ConnectionLimits
-
-if TYPE_CHECKING:
-    from trio_websocket import WebSocketConnection
 
 _HANDSHAKE_HEADERS = (b"connection", b"host", b"sec-websocket-", b"upgrade")
 _HANDSHAKE_BYTES = 16 * 1024  # limited, because the handshake is parsed three more times

@@ -5,20 +5,17 @@ compaction through the log, as it would for a client.
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable
+from typing import Protocol
 
 from etcdpb import rpc_pb2
 from rusd.member.replica import ReplicaError
 from rusd.store.mvcc import CompactedError
 from rusd.store.state import STATE_ERRORS, RequestKind
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rusd.base.logs import Logger
-    from rusd.config import Retention
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Retention
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica import Replica
 
 SAMPLES_PER_INTERVAL = 10
 MAX_INTERVAL_SECONDS = 3600.0

@@ -9,7 +9,6 @@ when all members run that version.  The rules match etcd's (``server/etcdserver/
 
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -20,13 +19,11 @@ from rusd.member.replica import ReplicaError
 from rusd.member.replica.peers import PeerError
 from rusd.store.state import RequestKind
 from rusd.version import ETCD_VERSION, MINIMUM_CLUSTER_VERSION, downgrade_target, parse_version, short
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica
-    from rusd.server.bootstrap.founding import PeerQueries
-    from rusd.store.state import Member, StateMachine
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica import Replica
+lazy from rusd.server.bootstrap.founding import PeerQueries
+lazy from rusd.store.state import Member, StateMachine
 
 INTERVAL_SECONDS = 4.0
 """How often the leader asks the members for their versions."""

@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -12,12 +11,10 @@ from rusd.base.steps import TimeBudget
 from rusd.base.tasks.serial_queue import Reach, pass_point
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.timeouts import rest
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.base.tasks.long_work import LongWork
-    from rusd.environment import Clock
-    from rusd.store.mvcc import Compaction
+lazy from rusd.base.logs import Logger
+lazy from rusd.base.tasks.long_work import LongWork
+lazy from rusd.environment import Clock
+lazy from rusd.store.mvcc import Compaction
 
 PINNED_PAUSE_SECONDS = 0.01
 """How long a compaction waits before rechecking whether a reader still needs the history."""

@@ -1,13 +1,10 @@
 """etcd's warning that the process is running out of file descriptors."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from rusd.environment.system.usage import process_usage
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Environment
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Environment
 
 INTERVAL_SECONDS = 600.0
 

@@ -1,12 +1,9 @@
 """Ends calls that require a leader when the cluster has had none for a while."""
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica import Replica
 
 MAX_LEADERLESS_TIMEOUTS = 3
 """How many election timeouts to wait for a leader before aborting the calls that require one.

@@ -5,8 +5,8 @@ because a new leader may have renewed the lease.
 """
 
 import math
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
 from rusd.member.replica import ReplicaError
@@ -14,15 +14,11 @@ from rusd.server.slow_requests import error_text
 from rusd.store.auth.store import ROOT
 from rusd.store.auth.tokens import Identity
 from rusd.store.state import RequestKind
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from rusd.base.logs import Logger
-    from rusd.base.tasks.long_work import LongWork
-    from rusd.environment import Clock
-    from rusd.member.replica import Replica
-    from rusd.store.lease import Lessor
+lazy from rusd.base.logs import Logger
+lazy from rusd.base.tasks.long_work import LongWork
+lazy from rusd.environment import Clock
+lazy from rusd.member.replica import Replica
+lazy from rusd.store.lease import Lessor
 
 LEASE_INTERVAL_SECONDS = 0.5
 """How often the leader checks for expired leases, as in etcd.  A lease can last this much longer."""

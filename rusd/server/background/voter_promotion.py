@@ -4,14 +4,10 @@
 left unfinished by a leader that crashed, or by earlier releases, in which any number of members could wait.
 """
 
-from typing import TYPE_CHECKING
-
 from rusd.api.services import errors
 from rusd.api.services.member_changes import MemberChanges
 from rusd.rpc.grpc import StatusError
-
-if TYPE_CHECKING:
-    from rusd.api.services.context import Context
+lazy from rusd.api.services.context import Context
 
 POLL_SECONDS = 0.05
 """How often the leader checks whether a waiting member has caught up."""

@@ -11,15 +11,12 @@ on the order of the DNS response, while rusd considers all addresses.
 
 import contextlib
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING
 
 import attrs
 
 from rusd.config import Url, parse_url
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock, Resolver
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Clock, Resolver
 
 LOOKUP_TIMEOUT_SECONDS = 30.0
 RETRY_SECONDS = 1.0

@@ -27,7 +27,7 @@ import posixpath
 import shlex
 import stat
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from rusd.base.sizes import SIZES, Sizes
 from rusd.environment import RealDisk
@@ -42,10 +42,8 @@ from rusd.member.storage.batch import MAGIC_NAME
 from rusd.member.storage.datadir import CONVERSION_MARK, KEPT_DIRECTORY, conversion_mark, make_durably
 from rusd.member.storage.recovery import is_own_log
 from rusd.server.bootstrap.creating import continue_member
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Disk
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Disk
 
 _DATABASE = "db"
 _BLOCK_BYTES = 1 << 20

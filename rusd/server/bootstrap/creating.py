@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from rusd.base.steps import ENDLESS, finish
 from rusd.environment import Disk, RealDisk
@@ -11,10 +10,8 @@ from rusd.raft import Configuration, Entry, EntryType, HardState, decode_configu
 from rusd.server.bootstrap.replaying import apply_steps
 from rusd.store.state import StateMachine
 from rusd.store.state import snapshot as state_snapshot
-
-if TYPE_CHECKING:
-    from etcdpb import rusd_pb2
-    from rusd.etcd_files.stopped import StoppedMember
+lazy from etcdpb import rusd_pb2
+lazy from rusd.etcd_files.stopped import StoppedMember
 
 
 def create_member(

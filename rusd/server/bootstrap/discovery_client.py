@@ -4,7 +4,6 @@ import contextlib
 from collections import deque
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -19,12 +18,9 @@ from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.net.certificates import LibraryError, TlsSettings
 from rusd.rpc.net.client import DEFAULT_LIMITS, Client, over
 from rusd.rpc.net.tls import HTTP2, TlsDialer
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Channel, Environment
-
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Channel, Environment
 
 RECONNECT_SECONDS = 1.0
 MIN_KEEPALIVE_SECONDS = 10.0

@@ -8,16 +8,13 @@ member names, so the other members are numbered.  The rules and messages match e
 
 import itertools
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from rusd.config import Url, format_initial_cluster
 from rusd.config.errors import UsageError, failed_start
 from rusd.server.bootstrap.addresses import is_same_host
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Environment
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Environment
 
 _SERVICES = {"https": "etcd-server-ssl", "http": "etcd-server"}
 

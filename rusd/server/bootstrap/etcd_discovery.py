@@ -9,17 +9,14 @@ import posixpath
 import re
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from rusd.config import format_initial_cluster, parse_initial_cluster
 from rusd.config.errors import failed_start
 from rusd.server.bootstrap.discovery_client import DiscoveryClient, DiscoveryError, Session, UnavailableError
 from rusd.store.state import member_id
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Environment
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Environment
 
 MAX_PAUSE_SECONDS = 256
 """The maximum delay between attempts.  The delay starts at 2 s and doubles each time."""

@@ -11,7 +11,6 @@ member learns only later that an entry is committed.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from etcdpb import rusd_pb2
 from rusd.member.replica.configuration_changes import raft_change
@@ -25,9 +24,7 @@ from rusd.raft import (
     encode_configuration,
 )
 from rusd.store.state import replacement
-
-if TYPE_CHECKING:
-    from rusd.member.storage.wal import Recovered
+lazy from rusd.member.storage.wal import Recovered
 
 
 def sole_member_entries(member: int, recovered: Recovered) -> tuple[HardState, list[Entry]]:

@@ -13,7 +13,7 @@ The checks and messages match etcd's (``server/etcdserver/bootstrap.go`` and ``c
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import attrs
 
@@ -27,13 +27,11 @@ from rusd.member.peers import PeerError
 from rusd.raft import Entry, HardState, bootstrap
 from rusd.store.state import Member, cluster_id, member_id
 from rusd.version import parse_version, versions_to_join
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Environment
-    from rusd.rpc.net.tls import TlsDialer
-    from rusd.server.bootstrap.addresses import Addresses
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Environment
+lazy from rusd.rpc.net.tls import TlsDialer
+lazy from rusd.server.bootstrap.addresses import Addresses
 
 QUERY_TIMEOUT_SECONDS = 5.0
 """How long to wait for one peer's response.

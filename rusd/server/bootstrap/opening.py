@@ -8,7 +8,8 @@ first (:mod:`rusd.server.bootstrap.conversion`).
 
 import contextlib
 import posixpath
-from typing import TYPE_CHECKING, cast
+from collections.abc import Sequence
+from typing import cast
 
 import attrs
 from google.protobuf.message import DecodeError
@@ -28,18 +29,14 @@ from rusd.server.bootstrap.replaying import replay_steps
 from rusd.store.mvcc import SnapshotFormatError
 from rusd.store.state import StateMachine
 from rusd.store.state.loading import Loading
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Disk, Environment
-    from rusd.etcd_files.stopped import StoppedMember
-    from rusd.member.storage import Recovered, SnapshotName, Wal
-    from rusd.member.storage.datadir import StoredMember
-    from rusd.server.bootstrap.founding import NewMember
-    from rusd.store.state import Member
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Disk, Environment
+lazy from rusd.etcd_files.stopped import StoppedMember
+lazy from rusd.member.storage import Recovered, SnapshotName, Wal
+lazy from rusd.member.storage.datadir import StoredMember
+lazy from rusd.server.bootstrap.founding import NewMember
+lazy from rusd.store.state import Member
 
 _MEMORY_DIRECTORY = "/member"
 """The data directory's path on an in-memory disk, which has no working directory."""

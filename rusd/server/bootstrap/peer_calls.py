@@ -2,7 +2,6 @@
 
 import ipaddress
 from functools import partial
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -11,12 +10,10 @@ from rusd.config import parse_initial_cluster
 from rusd.environment import SocketTransport
 from rusd.member.peers import Timing
 from rusd.member.peers.context import HTTP2_ADVICE
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.config import Config
-    from rusd.environment import Environment
-    from rusd.rpc.net.tls import TlsDialer
+lazy from rusd.base.logs import Logger
+lazy from rusd.config import Config
+lazy from rusd.environment import Environment
+lazy from rusd.rpc.net.tls import TlsDialer
 
 
 def peer_timing(config: Config) -> Timing:

@@ -7,14 +7,11 @@ would wait until it times out.
 
 import contextlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import trio
 
 from rusd.base.tasks.timeouts import finish_by
-
-if TYPE_CHECKING:
-    from rusd.environment import Channel, Clock, Listener
+lazy from rusd.environment import Channel, Clock, Listener
 
 REQUEST_SECONDS = 1.0
 MAX_CONNECTIONS = 64

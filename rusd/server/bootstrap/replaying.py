@@ -7,20 +7,16 @@ server, the result looks like a newer snapshot.
 
 import contextlib
 from collections import deque
-from typing import TYPE_CHECKING
 
 import attrs
 
 from rusd.base.steps import BYTES_PER_RECORD, Steps, TimeBudget, is_steps
 from rusd.member.replica.applier import ENTRY_COST, ENTRY_ERRORS, apply_entry, begins_pair
-from rusd.member.storage import SnapshotMarker
+from rusd.member.storage import Recovered, SnapshotMarker, Wal
 from rusd.raft import Configuration, Entry, EntryType, decode_configuration
 from rusd.raft.log import DEFAULT_MAX_BYTES
 from rusd.store.mvcc import Compaction
 from rusd.store.state import RequestKind, StateMachine, proposal
-
-if TYPE_CHECKING:
-    from rusd.member.storage import Recovered, Wal
 
 
 def replay_steps(

@@ -1,12 +1,8 @@
 """Passwords, which are stored as bcrypt hashes."""
 
-from typing import TYPE_CHECKING
-
 from rusd.environment import LimitedThreads
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Threads
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Threads
 
 LOWEST_COST, HIGHEST_COST, DEFAULT_COST = 4, 31, 10
 LONGEST_PASSWORD_BYTES = 72

@@ -10,7 +10,7 @@ import json
 import math
 import re
 from collections import deque
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import attrs
@@ -24,10 +24,8 @@ from jwt.utils import base64url_decode, base64url_encode
 from rusd.base import der, pem
 from rusd.environment import LimitedThreads
 from rusd.store.auth.tokens import Identity, Login, VerifyOnlyError, WaitApplied
-
-if TYPE_CHECKING:
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock, Threads
+lazy from rusd.base.logs import Logger
+lazy from rusd.environment import Clock, Threads
 
 _MAX_CALLS_AT_ONCE = 4
 _SMALLEST_RSA_BITS = 1024  # as in Go

@@ -11,18 +11,15 @@ A login goes through the log, so that every member knows the token:
 Tokens aren't part of the replicated state.  After a restart, clients must log in again, as with etcd.
 """
 
+import random
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
+from rusd.base.logs import Logger
 from rusd.base.values import frozen
-
-if TYPE_CHECKING:
-    import random
-
-    from rusd.base.logs import Logger
-    from rusd.environment import Clock, Environment
+from rusd.environment import Clock, Environment
 
 LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 PREFIX_LENGTH: Final = 16

@@ -11,18 +11,16 @@ The rules match etcd's (``server/etcdserver/apply/auth.go``).
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from etcdpb import rpc_pb2
 from rusd.store.auth.errors import AuthError
 from rusd.store.auth.permissions import is_empty_range
+from rusd.store.auth.store import AuthStore
 from rusd.store.auth.tokens import Identity
+from rusd.store.lease import LeaseStore
 from rusd.store.mvcc.requests import DeleteRangeRequest, Operation, PutRequest, RangeRequest, TxnRequest
 from rusd.store.state.proposal import AnyRequest, RequestKind
-
-if TYPE_CHECKING:
-    from etcdpb import rpc_pb2
-    from rusd.store.auth.store import AuthStore
-    from rusd.store.lease import LeaseStore
 
 _FOR_ADMINS = frozenset(
     {

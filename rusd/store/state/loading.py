@@ -5,7 +5,7 @@ on it, and the state and the log can be replaced together, without yielding to t
 """
 
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from etcdpb import rusd_pb2
 from rusd.base.sizes import SIZES, Sizes
@@ -13,9 +13,7 @@ from rusd.base.steps import Steps, TimeBudget
 from rusd.store.lease import LeaseState, LeaseStore
 from rusd.store.mvcc import Loader, Record, SnapshotFormatError, Store
 from rusd.store.state.members import Member
-
-if TYPE_CHECKING:
-    from rusd.store.state.machine import StateMachine
+lazy from rusd.store.state.machine import StateMachine
 
 
 class Loading:

@@ -10,15 +10,28 @@ state until the request is complete, and then all of its changes at once.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, discard_steps, start
 from rusd.base.values import frozen
 from rusd.store.auth.store import AuthStore
+from rusd.store.auth.tokens import Identity
 from rusd.store.lease import LeaseNotFoundError, LeaseStore
-from rusd.store.mvcc import Compaction, Store, apply_put, delete_steps, txn_steps
+from rusd.store.mvcc import (
+    Changes,
+    Compaction,
+    DeleteResult,
+    Record,
+    Store,
+    WriteTransaction,
+    apply_put,
+    delete_steps,
+    txn_steps,
+)
 from rusd.store.mvcc.garbage import is_too_much
 from rusd.store.mvcc.keys import FROM_KEY
 from rusd.store.mvcc.operations import PutResult, TxnResult, apply_short_branch, is_short, keys_compare
@@ -29,12 +42,6 @@ from rusd.store.state.database_size import DatabaseSize
 from rusd.store.state.errors import CorruptError, MemberNotLearnerError, NoSpaceError
 from rusd.store.state.members import Member, Members, withdraws_vote
 from rusd.store.state.proposal import AnyRequest, RequestKind
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from rusd.store.auth.tokens import Identity
-    from rusd.store.mvcc import Changes, DeleteResult, Record, WriteTransaction
 
 # Reads don't go through the log, so they are allowed.
 _REFUSED_WHEN_CORRUPT = frozenset(

@@ -6,7 +6,7 @@ chunks hold the history, and the header (a ``SnapshotHeader``) holds the rest.
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from etcdpb import rusd_pb2
 from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
@@ -16,9 +16,7 @@ from rusd.store.lease import LeaseCut, LeaseState
 from rusd.store.mvcc import Dump
 from rusd.store.state.loading import Loading
 from rusd.store.state.machine import StateMachine
-
-if TYPE_CHECKING:
-    from etcdpb import rpc_pb2
+lazy from etcdpb import rpc_pb2
 
 _LEASES = tag(5, LENGTH_DELIMITED)  # of SnapshotHeader
 

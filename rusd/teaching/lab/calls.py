@@ -6,7 +6,7 @@ known only when it is appended.  Also, the load generator's writes don't go thro
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
@@ -17,9 +17,7 @@ from rusd.store.mvcc.nesting import parse
 from rusd.store.mvcc.requests import as_message
 from rusd.teaching.events.recorder import Event
 from rusd.teaching.events.requests import describe_request, describe_response, request_id, shorten
-
-if TYPE_CHECKING:
-    from rusd.teaching.lab.member import Member
+lazy from rusd.teaching.lab.member import Member
 
 _RESPONSE_TYPES: dict[str, Any] = {
     "KV/Put": rpc_pb2.PutResponse,

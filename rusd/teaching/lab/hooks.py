@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -13,13 +13,11 @@ from rusd.rpc.grpc import Call, Code, HandlerKind, Method, PendingAnswer, Status
 from rusd.rpc.grpc.call import RelayedAnswer
 from rusd.teaching.lab.calls import Calls
 from rusd.teaching.lab.watches import Watches
-
-if TYPE_CHECKING:
-    from rusd.member.replica import Replica
-    from rusd.member.replica.peers import Peers
-    from rusd.raft import Node
-    from rusd.teaching.lab.member import Member
-    from rusd.teaching.lab.network import LabNetwork
+lazy from rusd.member.replica import Replica
+lazy from rusd.member.replica.peers import Peers
+lazy from rusd.raft import Node
+lazy from rusd.teaching.lab.member import Member
+lazy from rusd.teaching.lab.network import LabNetwork
 
 
 class LabHooks(Hooks):

@@ -1,12 +1,10 @@
 """Lists a member's keys for the page."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rusd.store.mvcc import RangeRequest, evaluate
 from rusd.store.mvcc.index import prefix_end
-
-if TYPE_CHECKING:
-    from rusd import Server
+lazy from rusd import Server
 
 MAX_KEYS = 500
 MAX_VALUE_BYTES = 1000

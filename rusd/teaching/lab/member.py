@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -16,10 +16,8 @@ from rusd.teaching.lab.clock import LabClock
 from rusd.testing.machine import Machine
 from rusd.testing.member import RecentLines
 from rusd.testing.member_environment import MemberSlot, PausableClock, peer_url
-
-if TYPE_CHECKING:
-    from rusd.member.replica import Replica
-    from rusd.raft import Node
+lazy from rusd.member.replica import Replica
+lazy from rusd.raft import Node
 
 T = TypeVar("T")
 

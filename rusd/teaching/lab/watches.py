@@ -1,7 +1,7 @@
 """Tracks clients' watches: their key ranges, and how many events they have received."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
@@ -11,9 +11,7 @@ from rusd.environment import RealClock
 from rusd.rpc.grpc import Call, HandlerKind, Method, Requests, Responses
 from rusd.rpc.grpc.registry import CallCounts
 from rusd.teaching.events.requests import describe_range
-
-if TYPE_CHECKING:
-    from rusd.teaching.lab.member import Member
+lazy from rusd.teaching.lab.member import Member
 
 
 @attrs.define

@@ -4,15 +4,13 @@ import json
 import re
 import subprocess
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
+lazy from playwright.sync_api import Page
 
 from rusd.teaching.viewer import page
 from tests.support.tools import program
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.full
 

@@ -1,16 +1,13 @@
 """The report and the recording of a failed chaos run, in a browser."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
+lazy from playwright.sync_api import Page
 
 from chaos.__main__ import BROKEN, main
 from chaos.history import COMMAND, UNKNOWN, Cut, Fault, Output, Traffic, Trouble, to_line
 from tests.chaos.histories import application_run, put_call
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.full
 

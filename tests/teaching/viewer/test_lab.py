@@ -6,15 +6,12 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import attrs
 import pytest
+lazy from playwright.sync_api import Page
 
 from tests.support.tools import etcd_binary
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.full
 

@@ -1,15 +1,12 @@
 """The pages that ``rusd learn --page`` writes, in a browser."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
+lazy from playwright.sync_api import Page
 
 from rusd.teaching.learn.command import main
 from rusd.teaching.learn.lesson import lessons
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = pytest.mark.full
 

@@ -1,7 +1,8 @@
 """A server's Raft node that delegates all decisions to a learner's Raft."""
 
+from collections.abc import Callable, Mapping
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from rusd.raft import (
     FOUNDING_TERM,
@@ -20,9 +21,6 @@ from rusd.teaching.course import interface
 from rusd.teaching.course.interface import ELECTION_TICKS, AppendEntries, InstallSnapshot, RequestVote
 from rusd.teaching.course.loading import Code, CodeError
 from rusd.teaching.course.serving.host import Command, ServingHost
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
 
 SIZE = 3
 """The number of members.  A server's log starts with one entry per member, but the learner's log doesn't."""
