@@ -19,6 +19,9 @@ from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.internal import api_implementation
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import Message
+lazy from google.protobuf.internal.builder import BuildMessageAndEnumDescriptors
+
+lazy from etcdpb._strict import parse_like_upb
 
 # The modules that make these names public import the Python implementation and the text format as
 # well, used or not: with the C implementation that is a megabyte of a server's memory.
@@ -41,8 +44,6 @@ def build_descriptors(file: FileDescriptor, namespace: dict[str, Any]) -> None:
     With the Python implementation, the generated code modifies them there.  Otherwise they are unused.
     """
     if not descriptor._USE_C_DESCRIPTORS:
-        from google.protobuf.internal.builder import BuildMessageAndEnumDescriptors
-
         BuildMessageAndEnumDescriptors(file, namespace)
 
 
@@ -71,7 +72,5 @@ def _message_class(message: Descriptor, module: str, outer: str) -> type[Message
     members |= {"DESCRIPTOR": message, "__module__": module, "__qualname__": qualified}
     made = CLASSES[message.full_name] = cast("type[Message]", _MessageType(message.name, (Message,), members))
     if api_implementation.Type() != "upb":
-        from etcdpb._strict import parse_like_upb
-
         parse_like_upb(made)
     return made

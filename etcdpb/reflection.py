@@ -10,6 +10,7 @@ from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescriptor
 from google.protobuf.message import Message
+lazy from google.protobuf.descriptor_pb2 import FileDescriptorProto  # for protobuf 4.21
 
 from etcdpb import _pool, kv_pb2
 
@@ -35,8 +36,6 @@ def streams_responses(method: MethodDescriptor) -> bool:
 def _definition(method: MethodDescriptor) -> Any:
     if hasattr(method, "client_streaming"):
         return method
-    from google.protobuf.descriptor_pb2 import FileDescriptorProto  # for protobuf 4.21
-
     service = method.containing_service
     return (
         FileDescriptorProto.FromString(service.file.serialized_pb).service[service.index].method[method.index]

@@ -9,17 +9,25 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from io import TextIOWrapper
 from types import ModuleType
 from typing import NoReturn
+lazy import faulthandler
 
 from rusd.base.default_signals import GO_STATUS, end_at, unblock, use_default_actions
 from rusd.isolation import restart
 from rusd.version import platform_problem, version_text
-lazy from rusd.config import UsageError
-lazy from rusd.environment import Hooks
+lazy from rusd.base.endings import quiet_endings
+lazy from rusd.base.interruptible import call_interruptibly
+lazy from rusd.base.logs import make_logger
+lazy from rusd.config import ExitRequest, UsageError, parse, usage
+lazy from rusd.early_ports import open_ports
+lazy from rusd.environment import Hooks, LogOutputs, RealClock
+lazy from rusd.environment.system.process_name import show_as
+lazy from rusd.server.process import run
 
 MODULES = {
     "run": "rusd.testing.run.command",
@@ -69,15 +77,11 @@ def main(
     if arguments is None:
         _restart_in_utf8_mode()
         if os.path.basename(sys._xoptions.get("rusd_command", argv[0])) == "etcd":
-            from rusd.early_ports import open_ports
-
             listening = open_ports(argv[1:], os.environ)
         _set_process_name()
         if _is_command():  # etcd handles these signals even if its parent ignores them
             end_at(signal.SIGTERM, status=GO_STATUS)
             signal.signal(signal.SIGQUIT, _quit)
-    from rusd.config import ExitRequest, UsageError, parse
-
     try:
         parsed = parse(argv[1:], os.environ, _read_file, exists=os.path.exists)
     except ExitRequest as request:
@@ -85,8 +89,6 @@ def main(
         _print(request.output)
     except UsageError as error:
         _refuse(error)
-    from rusd.server.process import run
-
     run(parsed, argv, listening, make_hooks() if make_hooks else None)
 
 
@@ -95,8 +97,6 @@ def _quit(_number: int, _frame: object) -> NoReturn:
 
     Once the server has been imported, :mod:`rusd.server.stack_dump` handles the signal instead.
     """
-    import faulthandler
-
     faulthandler.dump_traceback(2)
     os._exit(GO_STATUS)
 
@@ -109,10 +109,6 @@ def _import_command(name: str) -> ModuleType:
 
 def _run_command(name: str, arguments: Sequence[str]) -> NoReturn:
     """Run a subcommand, and exit with its status."""
-    from contextlib import nullcontext
-
-    from rusd.base.endings import quiet_endings
-
     was_collecting = gc.isenabled()
     gc.disable()  # imports create many objects but no garbage
     module = _import_command(name)
@@ -136,8 +132,6 @@ def _help(topic: Sequence[str]) -> NoReturn:
     """Print the help for ``rusd help [TOPIC...]``, such as ``rusd help course check``, and exit."""
     if topic and topic[0] in MODULES:
         _run_command(topic[0], [*topic[1:], "--help"])
-    from rusd.config import usage
-
     if not topic or topic[0] in ("help", "version", "-h", "--help"):
         _print(usage.OVERVIEW)
     if topic[0] in ("flags", "server") or topic[0].startswith("-"):
@@ -164,9 +158,6 @@ def _refuse(error: UsageError) -> NoReturn:
     """Report an invalid configuration and exit, with the same output and exit code as etcd."""
     _print_error(error.stderr)
     if error.notices:
-        from rusd.base.logs import make_logger
-        from rusd.environment import LogOutputs, RealClock
-
         log = make_logger(LogOutputs(), RealClock())
         for notice in error.notices:
             notice.write(log)
@@ -196,8 +187,6 @@ def _set_process_name() -> None:
     if not command and os.path.basename(os.path.realpath(sys.argv[0])) in ("rusd", "etcd"):
         command = sys.argv[0]
     if isinstance(command, str):
-        from rusd.environment.system.process_name import show_as
-
         show_as([command, *sys.argv[1:]], exactly=True)
 
 
@@ -231,7 +220,6 @@ def _is_command() -> bool:
 
 def _read_file(path: str) -> bytes:
     """Return a file's contents.  It is read in a thread, because a pipe can block forever."""
-    from rusd.base.interruptible import call_interruptibly
 
     def read() -> bytes:
         with open(path, "rb") as file:

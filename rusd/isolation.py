@@ -13,6 +13,7 @@ import os
 import site
 import sys
 from importlib.machinery import PathFinder
+lazy import subprocess
 
 _PROTOBUF = "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"
 
@@ -208,8 +209,6 @@ def _has_foreign_libraries(without: dict[str, str]) -> bool:
         for name in os.listdir(folder)
     ):
         return False
-    import subprocess
-
     trial = [sys.executable, "-ISc", "import _ctypes, _ssl, sys, zlib; print(sys.version, end='')"]
     done = subprocess.run(trial, env=without, capture_output=True, check=False)  # noqa: S603 - a constant
     return done.stdout == sys.version.encode()

@@ -18,6 +18,12 @@ import sys
 import sysconfig
 from pathlib import Path
 
+# Lazy, because scripts/serve runs this script before each start.
+lazy import compileall
+lazy import subprocess
+lazy import tempfile
+lazy import zipfile
+
 CHECKOUT = Path(__file__).resolve().parent.parent
 SOURCES = (
     "rusd",
@@ -76,12 +82,6 @@ def source_files(checkout: Path) -> list[str]:
 
 def build() -> None:
     """Compile a copy of the source, so that changes during the build can't get into it."""
-    # Imported here, because scripts/serve runs this script before each start.
-    import compileall
-    import subprocess
-    import tempfile
-    import zipfile
-
     check_compiler()
     with tempfile.TemporaryDirectory(prefix="rusd-build-") as temporary:
         copy, wheels = copy_source(Path(temporary)), Path(temporary) / "wheels"

@@ -42,6 +42,10 @@ import attrs
 import coverage
 import hypothesis
 import pytest
+lazy import libcst
+lazy from mutmut.mutation.mutators import mutation_operators
+
+lazy from benchmarks.course_mutants import mutants, span
 
 PACKAGES = ("rusd/store/auth", "rusd/store/lease", "rusd/store/state")
 SERVER_TESTS = (
@@ -99,24 +103,19 @@ def _common_length(one: Sequence[str], other: Sequence[str]) -> int:
 
 def mutmut_edits(source: str) -> Iterator[Edit]:
     """Apply mutmut's operators.  Its own runner would skip constants and decorated functions."""
-    import libcst
-    from mutmut.mutation.mutators import mutation_operators
-
     wrapper = libcst.MetadataWrapper(libcst.parse_module(source))
     positions = wrapper.resolve(libcst.metadata.PositionProvider)
-    for node, span in wrapper.resolve(libcst.metadata.ByteSpanPositionProvider).items():
+    for node, extent in wrapper.resolve(libcst.metadata.ByteSpanPositionProvider).items():
         for node_type, name, operator in mutation_operators:
             if isinstance(node, node_type) and name not in ("string.lower", "string.upper"):  # one is enough
                 for new in operator(node):
                     text = wrapper.module.code_for_node(new).rstrip("\n")
                     indented = text.replace("\n", "\n" + " " * positions[node].start.column)
-                    yield span.start, span.start + span.length, indented
+                    yield extent.start, extent.start + extent.length, indented
 
 
 def own_edits(source: str) -> Iterator[Edit]:
     """Change conditions as for the course's grader, and delete statements."""
-    from benchmarks.course_mutants import mutants, span
-
     yield from ((each.start, each.end, each.text) for each in mutants("", source))
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Expr | ast.Delete | ast.Raise | ast.Return | ast.Break | ast.Continue):
@@ -150,8 +149,6 @@ def _regions(node: ast.AST, scope: str = "") -> Iterator[tuple[Any, str | None]]
 
 def mutants_of(path: Path, edits: Iterable[Edit]) -> Iterator[Mutant]:
     """Yield a mutant for each distinct edit of a file, unless the edit changes exempt code."""
-    from benchmarks.course_mutants import span
-
     original = path.read_bytes()
     regions = [(*span(original.decode(), node), node, scope) for node, scope in _regions(ast.parse(original))]
     seen: set[bytes] = set()

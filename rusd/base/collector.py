@@ -19,6 +19,7 @@ import contextlib
 import gc
 import resource
 import sys
+lazy import ctypes
 
 import trio
 
@@ -43,8 +44,6 @@ _M_ARENA_MAX = -8
 def release_memory() -> None:
     """Ask the C library to return freed memory to the system.  Only glibc needs and supports this."""
     with contextlib.suppress(ImportError, OSError, AttributeError):
-        import ctypes
-
         ctypes.CDLL(None).malloc_trim(0)
 
 
@@ -55,8 +54,6 @@ def save_address_space() -> None:
     """
     if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
         with contextlib.suppress(ImportError, OSError, AttributeError):
-            import ctypes
-
             ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 

@@ -27,6 +27,8 @@ from rusd.config.old_flags import GATE_FLAGS, OLD_KINDS, RENAMED, check_new_memb
 from rusd.config.urls import Url
 from rusd.config.validation import validate
 from rusd.version import version_text
+lazy from rusd.config.usage import USAGE, full_help, guess_flag, guess_value, unknown_command
+lazy from rusd.config.yaml_file import read_settings, with_likely_cause
 
 SUB_COMMANDS = ("gateway", "grpc-proxy")
 
@@ -130,8 +132,6 @@ def parse(
     if rest:
         message = f'"{rest[0]}" is not a valid flag'
         if len(rest) == len(argv) and rest[0][:1].isalpha():  # the user probably meant a subcommand
-            from rusd.config.usage import unknown_command
-
             raise UsageError(EXIT_BAD_CONFIGURATION, message, stderr=unknown_command(rest[0]))
         raise refusal(message)
     if given.pop(VERSION, False):
@@ -142,8 +142,6 @@ def parse(
         values = given | read_variables(environ, given, notices)
         values |= _read_default_variables(environ, values, exists)
         return _checked(values, given, notices, exists, from_file=False)
-    from rusd.config.yaml_file import read_settings, with_likely_cause  # lazy, because importing yaml is slow
-
     try:
         return _checked(read_settings(path, read_file, KINDS, notices), (), notices, exists, from_file=True)
     except UsageError as error:
@@ -196,8 +194,6 @@ def read_arguments(words: Sequence[str]) -> tuple[dict[str, Any], Sequence[str]]
         if not name or name.startswith("-"):
             raise _bad_flag(f"bad flag syntax: {word}")
         if name not in KINDS:
-            from rusd.config.usage import full_help, guess_flag
-
             if name in ("help", "h"):
                 raise ExitRequest(full_help())
             raise _bad_flag(f"flag provided but not defined: -{name}", guess_flag(name))
@@ -237,16 +233,12 @@ def _read_value(name: str, text: str) -> object:
     except ValueError as error:
         if KINDS[name].is_boolean:
             raise _bad_flag(f'invalid boolean value "{text}" for -{name}: {error}') from None
-        from rusd.config.usage import guess_value
-
         raise _bad_flag(
             f'invalid value "{text}" for flag -{name}: {error}', guess_value(name, text)
         ) from None
 
 
 def _bad_flag(message: str, last_lines: str = "") -> UsageError:
-    from rusd.config.usage import USAGE
-
     return UsageError(EXIT_BAD_FLAG, message, stderr=f"{message}\n{USAGE}{last_lines}")
 
 

@@ -12,6 +12,7 @@ from rusd.config.flags import DURATION
 from rusd.config.initial_cluster import with_name
 from rusd.config.urls import Url, format_urls, parse_initial_cluster
 from rusd.environment.log_outputs import path_of
+lazy from rusd.config.usage import guess_value
 
 MAXIMUM_ELECTION_MS = 50_000
 MINIMUM_ELECTION_HEARTBEATS = 5
@@ -103,8 +104,6 @@ def _check_logging(config: Config) -> None:
     try:
         parse_level(config.log_level)
     except ValueError as error:  # etcd panics here, with the same exit code as for a bad flag
-        from rusd.config.usage import guess_value
-
         guess = guess_value("log-level", config.log_level)
         raise UsageError(EXIT_BAD_FLAG, str(error), stderr=f"panic: {error}\n{guess}") from None
     if config.log_format and config.log_format not in FORMATS:

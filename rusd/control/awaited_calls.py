@@ -18,6 +18,7 @@ from rusd.control.holds import check_wait, describe_activity
 from rusd.control.methods import WATCH
 from rusd.control.selection import Selection
 from rusd.control.timeline import Timeline
+lazy from rusd.control.describing import as_lines
 
 _SETTLE_SECONDS = 1.0
 """How long a call that counts on arrival gets to complete.  Without a leader, it can take much longer."""
@@ -129,8 +130,6 @@ async def wait_for_call(
     if others := {
         each for each in (*arrivals.failed, *arrivals.pending, *unread) if each > timeline.test_began
     }:
-        from rusd.control.describing import as_lines
-
         shown = [entry for entry in timeline if entry.kind == "call" and entry.id in others][-_SHOWN_CALLS:]
         raise InconclusiveError(
             f"{too_few} succeeded for {selection} {within}, and {counted(len(others), 'call')} "

@@ -5,6 +5,7 @@ import secrets
 from collections import OrderedDict
 
 from google.protobuf.message import Message
+lazy import bcrypt
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
@@ -87,6 +88,4 @@ async def _change_unless(backend: Backend, request: Message, harmless: str) -> N
 def _hash(password: object) -> str:
     if not isinstance(password, str) or not 0 < len(password.encode()) <= _MAX_PASSWORD_BYTES:
         raise ValueError(f"a password must be a string of 1 to {_MAX_PASSWORD_BYTES} bytes")
-    import bcrypt
-
     return base64.b64encode(bcrypt.hashpw(password.encode(), bcrypt.gensalt(LOWEST_COST, b"2a"))).decode()

@@ -9,6 +9,7 @@ import trio
 from rusd.control.connections import Connection, connection_number
 from rusd.environment import Threads
 from rusd.environment.network import NOT_POLLABLE
+lazy from rusd.environment.system.clients import connected_programs
 
 
 class Programs:
@@ -31,8 +32,6 @@ class Programs:
 
     async def names(self) -> dict[str, str]:
         """Map the numbers of open and remembered connections to names like ``patroni[4711]``."""
-        from rusd.environment.system.clients import connected_programs
-
         self._has_page = True
         async with self._one_at_a_time:
             before = set(self._connections())

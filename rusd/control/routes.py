@@ -25,7 +25,10 @@ from rusd.control.server import Commands
 from rusd.control.status import FailureDetails, Status
 from rusd.control.wire import JSON, Codec, encode_calls, in_parts, json_array
 from rusd.rpc.net import HttpRequest, HttpResponse
-lazy from rusd.control.page.routes import PageRoutes
+lazy from rusd.control.describing import as_json, as_lines
+lazy from rusd.control.objects import object_lines
+lazy from rusd.control.page.routes import PageRoutes  # few tests need the page
+lazy from rusd.control.page.state import Server, State
 
 Command = Callable[..., Any]
 
@@ -159,9 +162,6 @@ class Routes:
 
     @functools.cached_property
     def _page(self) -> PageRoutes:
-        from rusd.control.page.routes import PageRoutes  # imported lazily, because few tests need the page
-        from rusd.control.page.state import Server, State
-
         def servers() -> list[Server]:
             return [Server(each._faults, each._data, each._status()) for each in self._members or [self]]
 
@@ -190,9 +190,6 @@ class Routes:
             return refusal_response(error)
 
     async def _timeline(self, path: str, query: str) -> HttpResponse:
-        from rusd.control.describing import as_json, as_lines
-        from rusd.control.objects import object_lines
-
         if path == "/timeline.html":
             return await self._page.respond_with_saved_page(query)
         parameters = parse_qsl(query, keep_blank_values=True)

@@ -20,7 +20,7 @@ from rusd.store.lease import LeaseExistsError, LeaseNotFoundError
 from rusd.store.mvcc import CompactedError, DeleteResult, PutResult, TxnResult
 from rusd.store.mvcc.requests import decode_txn_lazily
 from rusd.store.state import NOSPACE, RequestKind
-lazy from rusd.control.readers import Reader
+lazy from rusd.control.readers import LocalReader, Reader
 
 _KINDS: Mapping[type[Message], RequestKind] = {
     rpc_pb2.PutRequest: RequestKind.PUT,
@@ -67,8 +67,6 @@ class ServerBackend:
         self.last_written = 0
 
     def reader(self) -> Reader:
-        from rusd.control.readers import LocalReader
-
         return LocalReader(self._context)
 
     async def read(self, key: bytes, range_end: bytes) -> Sequence[Item]:

@@ -19,6 +19,7 @@ from rusd.control.declarations import Argument, Command, Kind
 from rusd.control.handles import Handles
 from rusd.control.requests import read_arguments
 from rusd.rpc.net import HttpResponse
+lazy from rusd.api.gateway.protojson import encode  # few tests list their calls
 
 JSON = (b"Content-Type", b"application/json")
 
@@ -169,8 +170,6 @@ def encode_calls(calls: list[SeenCall], head: str = "", tail: str = "") -> Async
 
 
 def _encode_call(call: SeenCall) -> str:
-    from rusd.api.gateway.protojson import encode  # imported lazily, because few tests list their calls
-
     request = "".join(encode(_without_passwords(call.request)))
     client = f',"client":{json.dumps(call.client)}' if call.client else ""
     return f'{{"method":"{call}","request":{request}{client}}}'

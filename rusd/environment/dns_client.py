@@ -16,6 +16,8 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+lazy from dns import exception, flags, message, query, rcode
+
 _PORT: Final = 53
 _MAX_SERVERS: Final = 3
 _MAX_DOTS: Final = 15
@@ -157,8 +159,6 @@ def _query(server: tuple[str, int], name: str, kind: str, settings: DnsSettings)
 
     Raises :class:`OSError` if the next server should be tried.
     """
-    from dns import exception, flags, message, query, rcode  # lazy, because the import is slow
-
     question = message.make_query(name, kind, use_edns=0, payload=_UDP_BYTES)
     try:
         response = None if settings.tcp_only else _query_over_udp(server, question, settings.timeout)
@@ -182,8 +182,6 @@ def _query(server: tuple[str, int], name: str, kind: str, settings: DnsSettings)
 
 def _query_over_udp(server: tuple[str, int], question: Any, timeout: float) -> Any:
     """Return the response, or None if it is too large for UDP."""
-    from dns import message, query
-
     family, _, _, _, address = socket.getaddrinfo(*server, flags=socket.AI_NUMERICHOST)[0]
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)

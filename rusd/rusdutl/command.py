@@ -20,6 +20,19 @@ from rusd.base.endings import quiet_endings
 from rusd.base.printable import printable
 from rusd.rusdutl.output import Value, format_result
 from rusd.version import ETCD_VERSION, RUSD_VERSION, platform_problem
+lazy from rusd.config import UsageError
+lazy from rusd.etcd_files import backend
+lazy from rusd.etcd_files.backend import examine
+lazy from rusd.etcd_files.bbolt import DatabaseError
+lazy from rusd.etcd_files.database import open_database, read_backend
+lazy from rusd.etcd_files.errors import RefusedError
+lazy from rusd.member.storage import StorageError
+lazy from rusd.rusdutl.defrag import defragment
+lazy from rusd.rusdutl.log_dump import dump
+lazy from rusd.rusdutl.migration import migrate
+lazy from rusd.rusdutl.restore import RestoreOptions, restore
+lazy from rusd.store.mvcc import MvccError
+lazy from rusd.store.state import StateMachine, cluster_id
 
 FILE_HELP = "a file from 'etcdctl snapshot save', or member/snap/db of a stopped etcd"
 
@@ -39,12 +52,6 @@ def _run(arguments: Sequence[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # for ASCII-only terminals
     options = _parser().parse_args(_in_order(arguments))
-    from rusd.config import UsageError
-    from rusd.etcd_files.bbolt import DatabaseError
-    from rusd.etcd_files.errors import RefusedError
-    from rusd.member.storage import StorageError
-    from rusd.store.mvcc import MvccError
-
     gc.disable()  # it would scan all keys repeatedly without finding any garbage
     try:
         for text in options.run(options):
@@ -64,9 +71,6 @@ def _run(arguments: Sequence[str]) -> int:
 
 
 def _status(options: argparse.Namespace) -> Iterable[str]:
-    from rusd.etcd_files.backend import examine
-    from rusd.etcd_files.database import open_database
-
     with open_database(options.filename, timeout=options.timeout) as database:
         status = examine(database)
     yield _result(
@@ -80,10 +84,6 @@ def _status(options: argparse.Namespace) -> Iterable[str]:
 
 
 def _hash_kv(options: argparse.Namespace) -> Iterable[str]:
-    from rusd.etcd_files import backend
-    from rusd.etcd_files.database import open_database, read_backend
-    from rusd.store.state import StateMachine
-
     machine = StateMachine()
     with open_database(options.filename, timeout=options.timeout) as database:
         backend.load(machine, read_backend(database))
@@ -100,9 +100,6 @@ def _hash_kv(options: argparse.Namespace) -> Iterable[str]:
 
 
 def _restore(options: argparse.Namespace) -> Iterable[str]:
-    from rusd.rusdutl.restore import RestoreOptions, restore
-    from rusd.store.state import cluster_id
-
     directory = options.data_dir or f"{options.name}.etcd"
     _note("restoring snapshot", {"path": options.filename, "data-dir": directory})
     machine = restore(
@@ -131,24 +128,18 @@ def _restore(options: argparse.Namespace) -> Iterable[str]:
 
 
 def _migrate(options: argparse.Namespace) -> Iterable[str]:
-    from rusd.rusdutl.migration import migrate
-
     server = migrate(options.data_dir, options.output_dir, wal_dir=options.wal_dir, timeout=options.timeout)
     directory = printable(options.output_dir)
     yield f"{directory} is ready: start {server} with --data-dir={directory}\n"
 
 
 def _defragment(options: argparse.Namespace) -> Iterable[str]:
-    from rusd.rusdutl.defrag import defragment
-
     defragment(options.data_dir, options.wal_dir, timeout=options.timeout)
     _note("finished defragmenting directory", {"path": options.data_dir})
     return ()
 
 
 def _dump_log(options: argparse.Namespace) -> Iterable[str]:
-    from rusd.rusdutl.log_dump import dump
-
     for line in dump(options.directory):
         yield line + "\n"
 

@@ -42,7 +42,9 @@ from rusd.server.server import Server
 from rusd.server.stack_dump import dump_stacks_at_signals
 from rusd.version import build_name
 lazy from rusd.control.api import ControlPort
-lazy from rusd.control.crash_points import CrashPoints
+lazy from rusd.control.crash_points import CrashPoints, check_point, parse_list, points_of_process
+lazy from rusd.control.gofail import serve_gofail, url_of
+lazy from rusd.control.outages import Power
 
 THREAD_SWITCH_SECONDS = 0.0002
 
@@ -211,8 +213,6 @@ def _open_crash_points(config: Config, log: Logger) -> CrashPoints | None:
     address, listed = os.environ.get("GOFAIL_HTTP"), os.environ.get("GOFAIL_FAILPOINTS", "")
     if not (address or listed or config.control):
         return None
-    from rusd.control.crash_points import check_point, parse_list, points_of_process
-
     points = points_of_process()
     try:
         for point, terms in parse_list(listed).items():
@@ -227,8 +227,6 @@ def _open_crash_points(config: Config, log: Logger) -> CrashPoints | None:
     if listed:
         log.warn("crash points are set; never use this server for real data", crash_points=listed)
     if address:
-        from rusd.control.gofail import serve_gofail, url_of
-
         try:
             url = url_of(serve_gofail(address, points))
         except ValueError as error:
@@ -243,8 +241,6 @@ def _open_control(
     """Return the control API, or ``None`` if ``--control`` isn't set.  Raises :class:`StartError`."""
     if not config.control:
         return None
-    from rusd.control.api import ControlPort
-
     stderr = make_logger(LogOutputs(["stderr"]), environment.clock, format=config.log_format)
     try:
         return ControlPort(
@@ -264,8 +260,6 @@ def _open_control(
 async def _serve_control(
     control: ControlPort, running: Restartable, task_status: trio.TaskStatus[None]
 ) -> None:
-    from rusd.control.outages import Power
-
     async def restart() -> None:
         await control.faults.identify_clients()
         control.faults.check_not_down()

@@ -15,9 +15,11 @@ from rusd.rpc.net.certificates import HTTP2_SUITES, TlsSettings, read_file
 from rusd.rpc.net.self_signed import CERTIFICATE_FILE, KEY_FILE, make_certificate
 from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.server.listeners import StartError
+lazy from rusd.base import pem
 lazy from rusd.base.logs import Logger
 lazy from rusd.config import Config, Url
 lazy from rusd.environment import Environment
+lazy from rusd.rpc.x509.certificate import parse
 
 
 @frozen
@@ -220,10 +222,6 @@ def _certificate_hosts(urls: Sequence[Url]) -> list[str]:
 
 def _expiry_time(path: str) -> float | None:
     """Return a certificate file's expiry time, or None if it is unreadable.  Loading it reports the error."""
-    # Imported lazily, because these imports are slow.
-    from rusd.base import pem
-    from rusd.rpc.x509.certificate import parse
-
     try:
         blocks = pem.blocks(read_file(path))
         return next((parse(block.data).not_after for block in blocks if block.label == "CERTIFICATE"), None)

@@ -47,6 +47,7 @@ from rusd.server.listeners import Listeners, StartError, bind
 from rusd.server.security import prepare
 from rusd.store.state import StateMachine
 from rusd.version import ETCD_VERSION
+lazy from rusd.environment.memory import MemoryDisk
 
 
 class Server:
@@ -172,8 +173,6 @@ async def serve(
             log_outputs = stack.enter_context(_open_log(config))
             environment = real_environment(fsync=not config.unsafe_no_fsync, log_sink=log_outputs)
         if config.in_memory:
-            from rusd.environment.memory import MemoryDisk
-
             environment = attrs.evolve(environment, disk=memory or MemoryDisk(can_crash=False))
             if memory is None and environment.crash_point is None:  # then log writes can't hang
                 environment = attrs.evolve(environment, log_write_wait=None)

@@ -29,6 +29,7 @@ from rusd.testing.member_flags import read_settings
 from rusd.testing.on_demand import MAX_SERVERS, serve_on_demand
 from rusd.testing.served_cluster import ServedCluster
 from rusd.testing.variables import MAX_MEMBERS, add_ports_flag
+lazy from rusd.testing.real_member import find_unsupported
 
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
@@ -207,11 +208,8 @@ def make_cluster(
     log = make_logger(environment.log_sink, environment.clock, level=level)
     hosts = settings.get("host_whitelist", ())
     port = ControlPort(control, token, hosts, environment, log)
-    if etcd:
-        from rusd.testing.real_member import find_unsupported
-
-        if name := find_unsupported(settings):
-            refuse(f"--{name.replace('_', '-')}")
+    if etcd and (name := find_unsupported(settings)):
+        refuse(f"--{name.replace('_', '-')}")
     return ServedCluster(port, options.members, settings, ports, warnings, streams=streams, etcd_binary=etcd)
 
 

@@ -12,6 +12,7 @@ from rusd.testing.member import Member
 from rusd.testing.member_environment import MemberTransport, listen_peer_url, peer_url
 from rusd.testing.settings import check_tls
 from rusd.testing.with_block import WithBlock
+lazy from rusd.testing.real_etcd import RealEtcd, SkippingEtcd
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
@@ -57,8 +58,6 @@ class Etcd(Member, Explorable, WithBlock):
         given = settings.pop("etcd_binary", None)
         if cls is not Etcd or arguments or not (path := chosen_etcd() if given is None else given):
             return super().__new__(cls)
-        from rusd.testing.real_etcd import RealEtcd, SkippingEtcd
-
         return cast("Self", (SkippingEtcd if given is None else RealEtcd)(path, **settings))
 
     def __init__(

@@ -8,6 +8,9 @@ import os
 import shutil
 import subprocess
 from typing import NoReturn
+lazy import unittest
+
+lazy from rusd.control.requests import NeedsRusdError
 
 VARIABLE = "RUSD_ETCD_BINARY"
 
@@ -52,14 +55,10 @@ def _check_is_etcd(path: str) -> None:
 
 def refuse(what: str) -> NoReturn:
     """Raise :class:`NeedsRusdError` for a feature that a real etcd lacks."""
-    from rusd.control.requests import NeedsRusdError
-
     reason = f"{VARIABLE} runs a real etcd" if os.environ.get(VARIABLE) else "this is a real etcd"
     raise NeedsRusdError(f"{what} needs rusd, and {reason}")
 
 
 def skip(what: str) -> NoReturn:
     """Skip a test that asks for a feature that the variable's etcd lacks."""
-    import unittest
-
     raise unittest.SkipTest(f"{what} needs rusd, and {VARIABLE} runs a real etcd")

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
 from typing import TypeVar
+lazy import asyncio  # it takes a twelfth of the startup time of `rusd cluster`
 
 import trio
 
@@ -171,8 +172,6 @@ def _result[T](future: Future[T]) -> T:
 
 
 def _is_in_event_loop() -> bool:
-    import asyncio  # imported lazily, because it takes a twelfth of the startup time of `rusd cluster`
-
     with contextlib.suppress(RuntimeError):
         return bool(trio.lowlevel.in_trio_task() or asyncio.get_running_loop())
     return False
@@ -180,8 +179,6 @@ def _is_in_event_loop() -> bool:
 
 async def _wait_done[T](future: Future[T]) -> None:
     """Wait under Trio or asyncio until another thread has completed ``future``."""
-    import asyncio
-
     done: trio.Event | asyncio.Event
     call_soon: Callable[[Callable[[], None]], object]
     if trio.lowlevel.in_trio_task():

@@ -25,6 +25,7 @@ lazy from rusd.control.api import ControlPort
 lazy from rusd.control.backend import LocalState
 lazy from rusd.control.routes import Routes
 lazy from rusd.control.watches import Watch
+lazy from rusd.testing.control_port import private_port, start_control
 lazy from rusd.testing.proxy.grpc_proxy import ProxyControl
 
 T = TypeVar("T")
@@ -878,8 +879,6 @@ class Faulty:
 
     async def _serve_api(self, port: ControlPort | None = None, **options: Any) -> str:
         """Start the control API unless it is running, and return the timeline page's URL."""
-        from rusd.testing.control_port import private_port, start_control
-
         async with self._starting_api:
             if not self._timeline_url:
                 port = port or private_port()

@@ -12,6 +12,7 @@ from rusd.config.old_flags import WITHOUT_SUCCESSOR, check_new_member
 from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_current_names
 from rusd.testing.kit import local_config
 from rusd.testing.settings import find_unapplied_tls
+lazy from rusd.config import yaml_file
 
 _DATA = "the members keep no data after they end"
 _PEERS = "rusd connects the members"
@@ -102,8 +103,6 @@ def _read_flags(words: Sequence[str], notices: list[Notice], *, for_etcd: bool) 
         raise ValueError(f"--version can't be used: {_PRINTS}")
     try:
         if path := given.pop(CONFIG_FILE, ""):
-            from rusd.config import yaml_file
-
             notices += [
                 Notice("warn", f"--{name} has no effect: --config-file overrides it")
                 for name, value in given.items()

@@ -54,8 +54,6 @@ class PageFolder:
 
 def describe_failure(error: BaseException, file: str, root: Path = Path()) -> FailureDetails:
     """Return the message of ``error``, and the last line that it passed in the test's ``file``."""
-    from rusd.control.status import FailureDetails
-
     path = os.path.abspath(root / file)
     frames = traceback.walk_tb(error.__traceback__)
     lines = [line for frame, line in frames if os.path.abspath(frame.f_code.co_filename) == path]

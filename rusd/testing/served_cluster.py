@@ -18,6 +18,7 @@ from rusd.testing.control_port import control_variables
 from rusd.testing.member import Member
 from rusd.testing.member_environment import reachable
 from rusd.testing.variables import describe_port_error
+lazy from rusd.testing.ports import free_port  # it takes 5 ms
 
 FOR_LOG = ("log_outputs", "log_level", "log_format")
 """If any of these settings is given, the members write their logs like a standalone server."""
@@ -193,8 +194,6 @@ def _with_port(url: Url) -> Url:
     """Replace port 0 in ``url`` with a free port, so that a member keeps its port across restarts."""
     if not url.has_any_port:
         return url
-    from rusd.testing.ports import free_port  # imported lazily, because it takes 5 ms
-
     return attrs.evolve(url, port=free_port())
 
 

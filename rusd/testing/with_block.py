@@ -5,6 +5,8 @@ import sys
 from collections.abc import Callable
 from types import FrameType, TracebackType
 from typing import Self
+lazy import asyncio
+lazy from concurrent.futures import ThreadPoolExecutor
 
 import trio
 
@@ -88,8 +90,6 @@ class WithBlock(Faulty):
     async def __aenter__(self) -> Self:
         if trio.lowlevel.in_trio_task():  # saves importing asyncio, which takes 30 ms
             return await _in_thread(self.__enter__)
-        import asyncio
-
         try:
             return await _in_thread(self.__enter__)
         except asyncio.CancelledError:
@@ -110,8 +110,5 @@ async def _in_thread[T](function: Callable[[], T]) -> T:
     if trio.lowlevel.in_trio_task():
         with trio.CancelScope(shield=True):
             return await trio.to_thread.run_sync(function)
-    import asyncio
-    from concurrent.futures import ThreadPoolExecutor
-
     with ThreadPoolExecutor(1) as worker:  # the end of this block waits for the function
         return await asyncio.shield(asyncio.wrap_future(worker.submit(function)))

@@ -12,6 +12,7 @@ from rusd.rpc.net import HttpHandler, HttpRequest, HttpResponse
 from rusd.rpc.net.http import WebSocketResponse
 from rusd.version import ETCD_VERSION, storage_version
 lazy from rusd.api.gateway.internal_calls import InternalCalls
+lazy from rusd.api.gateway.json_gateway import JsonGateway
 lazy from rusd.base.tasks.long_work import LongWork
 lazy from rusd.environment import Threads
 lazy from rusd.member.replica import Replica
@@ -95,8 +96,6 @@ class GatewayOnDemand:
             _, _, threads, _ = self._parts
             # The import would block the event loop for too long.
             await threads.run(import_module, "rusd.api.gateway.json_gateway")
-            from rusd.api.gateway.json_gateway import JsonGateway
-
             self._gateway = self._gateway or JsonGateway(*self._parts)
         return await self._gateway(request)
 

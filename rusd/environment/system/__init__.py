@@ -14,6 +14,8 @@ These modules use psutil, and read Linux's ``/proc`` where psutil is too slow or
 import os
 import sys
 
+lazy import psutil
+
 IS_LINUX: bool = sys.platform == "linux"
 IS_MACOS: bool = sys.platform == "darwin"
 HAS_PROC = IS_LINUX and os.path.exists("/proc/self/stat")
@@ -22,8 +24,6 @@ HAS_PROC = IS_LINUX and os.path.exists("/proc/self/stat")
 def has_psutil() -> bool:
     """Return whether psutil works here.  The first call imports it, which takes 13 ms."""
     try:
-        import psutil
-
         psutil.Process()
     except Exception:  # psutil raises various errors on unknown systems, or without /proc or descriptors
         return False

@@ -4,6 +4,8 @@ import contextlib
 import os
 import re
 
+lazy import psutil
+
 from rusd.environment.network import join_address
 from rusd.environment.system import has_psutil
 
@@ -17,8 +19,6 @@ def connected_programs() -> dict[tuple[str, int], str]:
     """
     if not has_psutil():
         return {}
-    import psutil
-
     try:
         sockets = psutil.net_connections("tcp")
     except OSError, psutil.Error:

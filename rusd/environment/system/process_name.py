@@ -4,6 +4,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Sequence
+lazy import ctypes
 
 _ARGUMENTS_FIELD = 48  # the /proc/PID/stat field with the start address of argv; the next one has its end
 _FIELD_AFTER_NAME = 3
@@ -41,8 +42,6 @@ def _end_arguments_at(end: int, stat: Sequence[bytes]) -> bool:
     An unprivileged process can only set its whole ``struct prctl_mm_map``, so the other addresses are copied
     from ``stat``, which holds the fields of ``/proc/PID/stat`` indexed by field number.
     """
-    import ctypes
-
     libc, word = ctypes.CDLL(None), ctypes.c_ulong
     prctl, sbrk = libc.prctl, libc.sbrk
     prctl.argtypes, sbrk.argtypes, sbrk.restype = [ctypes.c_int, word, word, word, word], [word], word

@@ -12,6 +12,9 @@ import sys
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
+lazy import ctypes
+
+lazy import psutil
 
 from rusd.environment import system
 
@@ -96,8 +99,6 @@ def _read(pid: int, name: str) -> bytes:
 
 
 def _find_with_psutil(session: int, mark: int) -> Iterator[Process]:
-    import psutil
-
     # psutil has raised SystemError for protected programs on macOS.
     unless_hidden = contextlib.suppress(psutil.Error, OSError, SystemError)
     pids = list(filter(None, psutil.pids()))
@@ -176,8 +177,6 @@ def owner_of_port(port: int, pids: Collection[int]) -> int | None:
         return next((pid for pid in pids if _has_open(pid, name)), None) if name else None
     if not system.has_psutil():
         return None
-    import psutil
-
     for pid in pids:
         with contextlib.suppress(psutil.Error, OSError):
             if any(
@@ -218,8 +217,6 @@ def _has_open(pid: int, name: str) -> bool:
 def adopt_orphans() -> None:
     """Become a subreaper, so that orphaned descendants become this process's children.  Linux only."""
     if sys.platform == "linux":
-        import ctypes
-
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
@@ -228,8 +225,6 @@ def signal_main_thread(pid: int, number: int) -> bool:
 
     A signal sent to the whole process goes to another thread if the main thread is about to handle a signal.
     """
-    import ctypes
-
     tgkill = getattr(ctypes.CDLL(None), "tgkill", None)  # missing on macOS and musl
     return tgkill is not None and bool(tgkill(pid, pid, number) == 0)
 

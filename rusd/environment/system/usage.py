@@ -6,6 +6,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+lazy import psutil
+
 from rusd.environment import system
 
 
@@ -26,8 +28,6 @@ def process_usage() -> dict[str, float]:
 
 
 def _own_usage() -> dict[str, float]:
-    import psutil
-
     try:
         process = psutil.Process()
         memory = process.memory_info()

@@ -33,6 +33,8 @@ from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
 from rusd.explore.schedules.coverage import Stop
 from rusd.explore.waits import GIVING_UP, MIN_CONNECT_SECONDS
+lazy from rusd.explore.envtest.result import SuiteResult
+lazy from rusd.explore.frontends.envtest import say, search_suite
 
 __all__ = ["main", "make_parser"]  # rusd.cli finds both in each command's module
 
@@ -152,9 +154,6 @@ def _prepare_suite(
     progress: Progress,
     repeat_command: Callable[[str], str],
 ) -> tuple[Result, Callable[[], None]]:
-    from rusd.explore.envtest.result import SuiteResult
-    from rusd.explore.frontends.envtest import say, search_suite
-
     result = SuiteResult(flags.baseline, partial(say, progress), partial(_command_for_faults, arguments))
     return result, partial(search_suite, flags, result, progress, repeat_command)
 

@@ -9,6 +9,7 @@ from rusd.explore.programs.actors import Actor, CommandActor, ForkedActor, Threa
 from rusd.explore.programs.functions import Function
 from rusd.testing.etcd import Etcd
 from rusd.testing.with_block import WithBlock
+lazy from rusd.testing.real_etcd import RealEtcd
 
 
 class Host:
@@ -37,8 +38,6 @@ class Host:
         if not etcd_binary:
             server = Etcd(etcd_binary="", **settings)
         else:
-            from rusd.testing.real_etcd import RealEtcd
-
             for_etcd = {name: each for name, each in settings.items() if name != "frozen_time"}
             server = RealEtcd(etcd_binary, **for_etcd)
         server.saves_page = False  # a search has many failing runs

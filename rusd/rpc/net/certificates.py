@@ -17,7 +17,10 @@ import trio
 from rusd.base.logs import Logger
 from rusd.base.values import frozen
 from rusd.environment import Resolver, Threads
+lazy from rusd.rpc.net import binding
 lazy from rusd.rpc.net.openssl import Context
+lazy from rusd.rpc.net.tls_files import make_context
+lazy from rusd.rpc.x509.revocation import revoked_serials
 
 CIPHER_SUITES: Final = {  # Go's name → OpenSSL's
     "TLS_RSA_WITH_AES_128_CBC_SHA": "AES128-SHA",
@@ -165,11 +168,7 @@ class Credentials:
             return self._context
 
     def _load(self, problems: list[str]) -> Context:
-        from rusd.rpc.net import binding  # lazy, because these imports are slow
-
         binding.check()
-        from rusd.rpc.net.tls_files import make_context
-
         return make_context(self._settings, self._server_side, problems, may_trust_none=self._context is None)
 
 
@@ -332,8 +331,6 @@ class RevocationList:
                 raise RefusedError(f"transport: certificate serial {serial:x} revoked")
 
     def _read(self) -> frozenset[int]:
-        from rusd.rpc.x509.revocation import revoked_serials  # lazy, because the import is slow
-
         data = read_file(self._path)
         known, serials = self._parsed
         if data != known:

@@ -27,6 +27,7 @@ from rusd.rpc.net.http1_response import LAST_CHUNK, has_length, response_head
 from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.slots import has_unsent_bytes
+lazy from rusd.rpc.net.websocket import FrameStream, HandshakeError  # only browsers need it
 
 _PLAIN_TEXT: Header = (b"content-type", b"text/plain; charset=utf-8")
 _CHUNKED_PIECE_BYTES = 1024
@@ -473,9 +474,6 @@ class HttpConnection:
 
     async def _converse(self, request: HttpRequest, response: WebSocketResponse) -> None:
         """Upgrade the connection to WebSocket, and run the handler until it returns."""
-        # Imported lazily, because only browsers need it.
-        from rusd.rpc.net.websocket import FrameStream, HandshakeError
-
         early = self._received.take(len(self._received))
         try:
             stream = FrameStream(

@@ -7,6 +7,12 @@ import datetime
 import os
 from collections.abc import Iterable
 
+lazy from cryptography.hazmat.primitives.serialization import PrivateFormat
+lazy from cryptography.x509 import ExtendedKeyUsage
+lazy from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+lazy from rusd.rpc.net import issuing
+
 CERTIFICATE_FILE = "cert.pem"
 KEY_FILE = "key.pem"
 
@@ -22,13 +28,6 @@ def make_certificate(folder: str, hosts: Iterable[str], now: float, years: int) 
     certificate_path, key_path = os.path.join(folder, CERTIFICATE_FILE), os.path.join(folder, KEY_FILE)
     if os.path.exists(certificate_path) and os.path.exists(key_path):
         return False
-    # Imported lazily, because these imports are slow.
-    from cryptography.hazmat.primitives.serialization import PrivateFormat
-    from cryptography.x509 import ExtendedKeyUsage
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
-    from rusd.rpc.net import issuing
-
     own = issuing.Identity.generate(NameOID.ORGANIZATION_NAME, "etcd")
     begin = datetime.datetime.fromtimestamp(now, datetime.UTC)
     extensions = (

@@ -20,7 +20,7 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.connection import Connection
 from wsproto.frame_protocol import CloseReason, FrameProtocol, Opcode
 from wsproto.utilities import RemoteProtocolError
-lazy from trio_websocket import WebSocketConnection
+lazy from trio_websocket import ConnectionClosed, WebSocketConnection, wrap_server_stream
 
 from rusd.environment import Channel
 from rusd.rpc.net.http import HttpRequest
@@ -218,8 +218,6 @@ class FrameStream(trio.abc.Stream):
 
         ``subprotocol`` is selected only if the client offered it.
         """
-        from trio_websocket import wrap_server_stream
-
         request = await wrap_server_stream(
             nursery,
             self,
@@ -246,8 +244,6 @@ class ServerWebSocket:
         self._stream.hold(self._message_bytes + size)
 
     async def receive(self) -> bytes | None:
-        from trio_websocket import ConnectionClosed
-
         try:
             message = await self._connection.get_message()
         except ConnectionClosed:

@@ -31,6 +31,7 @@ lazy from rusd.base.logs import Logger
 lazy from rusd.config import Config
 lazy from rusd.environment import Environment
 lazy from rusd.rpc.net.tls import TlsDialer
+lazy from rusd.server.bootstrap import dns_discovery, etcd_discovery
 lazy from rusd.server.bootstrap.addresses import Addresses
 
 QUERY_TIMEOUT_SECONDS = 5.0
@@ -120,15 +121,11 @@ async def with_discovered_members(config: Config, environment: Environment, log:
     Raises :class:`~rusd.config.UsageError`.
     """
     if config.discovery_srv:
-        from rusd.server.bootstrap import dns_discovery
-
         return attrs.evolve(config, initial_cluster=await dns_discovery.discover(config, environment, log))
     if not config.discovery_endpoints:
         return config
     if config.initial_cluster_state == "existing":
         raise failed_start("discovery URL should not be set when joining existing initial cluster")
-    from rusd.server.bootstrap import etcd_discovery
-
     members = await etcd_discovery.discover(config, environment, log)
     return attrs.evolve(config, initial_cluster=members, initial_cluster_token=config.discovery_token)
 

@@ -35,6 +35,7 @@ lazy from rusd.environment import Disk, Environment
 lazy from rusd.etcd_files.stopped import StoppedMember
 lazy from rusd.member.storage import Recovered, SnapshotName, Wal
 lazy from rusd.member.storage.datadir import StoredMember
+lazy from rusd.server.bootstrap.conversion import Conversion
 lazy from rusd.server.bootstrap.founding import NewMember
 lazy from rusd.store.state import Member
 
@@ -161,8 +162,6 @@ def _open_steps(
 ) -> Steps[LocalMember]:
     disk, converted = environment.disk, None
     if _has_etcd_files(config, disk):
-        from rusd.server.bootstrap.conversion import Conversion
-
         conversion = Conversion(disk, _directory(config), config.wal_dir, log)
         converted = conversion.run(force_new_cluster=config.force_new_cluster, sizes=machine.sizes)
     if new_member is None and not has_member(config, environment):

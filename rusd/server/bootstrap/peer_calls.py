@@ -13,6 +13,7 @@ from rusd.member.peers.context import HTTP2_ADVICE
 lazy from rusd.base.logs import Logger
 lazy from rusd.config import Config
 lazy from rusd.environment import Environment
+lazy from rusd.member.peers.http import refuses_http2  # a single member doesn't need it
 lazy from rusd.rpc.net.tls import TlsDialer
 
 
@@ -57,7 +58,6 @@ async def warn_about_proxies(
     A joining member's queries get through an HTTP/1 proxy.  But the member then waits for the leader to
     connect, and without this warning nothing would explain why that never happens.
     """
-    from rusd.member.peers.http import refuses_http2  # lazy: a single member doesn't need it
 
     async def check(url: str) -> None:
         if await refuses_http2(environment, url, dialer):

@@ -1,5 +1,7 @@
 """Passwords, which are stored as bcrypt hashes."""
 
+lazy import bcrypt  # most servers run without access control
+
 from rusd.environment import LimitedThreads
 lazy from rusd.base.logs import Logger
 lazy from rusd.environment import Threads
@@ -60,18 +62,11 @@ class Passwords:
         return await self._threads.run(_matches, password.encode()[:LONGEST_PASSWORD_BYTES], hashed)
 
 
-# bcrypt is imported on first use, because most servers run without access control.
-
-
 def _hash(password: bytes, cost: int) -> bytes:
-    import bcrypt
-
     return bcrypt.hashpw(password, bcrypt.gensalt(cost, b"2a"))
 
 
 def _matches(password: bytes, hashed: bytes) -> bool:
-    import bcrypt
-
     try:
         return bcrypt.checkpw(password, hashed)
     except ValueError:

@@ -41,6 +41,7 @@ from rusd.testing.variables import (
     fill,
     with_addresses,
 )
+lazy from rusd.config import FLAGS
 
 DESCRIPTION = """\
 Start an in-memory server, run a command, clean up, and exit with the command's status. The command finds \
@@ -305,8 +306,6 @@ def _parse(parser: Parser, arguments: Sequence[str]) -> argparse.Namespace:
 
 
 def _refuse_flag_of_server(parser: Parser, word: str) -> None:
-    from rusd.config import FLAGS
-
     name, _, value = word.partition("=")
     if flag := FLAGS.get(name.lstrip("-")):
         whole = word if value or flag.kind.is_boolean else f"{name}=VALUE"

@@ -14,6 +14,7 @@ import signal
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from typing import NoReturn
+lazy import traceback
 
 from rusd.environment.system.process_name import show_as
 
@@ -66,8 +67,6 @@ class Signals:
                     os.dup2(os.open(os.devnull, os.O_RDWR), descriptor)
                 work()
             except BaseException:
-                import traceback
-
                 traceback.print_exc()
                 os._exit(1)
             os._exit(0)
