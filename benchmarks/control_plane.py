@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from benchmarks.servers import BenchmarkError
 from rusd.testing.certificates import Authority
@@ -31,7 +31,6 @@ POLL_SECONDS = 0.05
 HOST = "127.0.0.1"
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 _CONTROLLER_FLAGS = (
     "--secure-port=0",
@@ -233,7 +232,7 @@ class ControlPlane:
         self._change("PATCH", f"{_deployments(namespace)}/web", {"spec": {"template": _pod(image)}})
         self._wait_for_rollout(namespace)
 
-    def wait_until(self, goal: str, attempt: Callable[[], T | None]) -> T:
+    def wait_until[T](self, goal: str, attempt: Callable[[], T | None]) -> T:
         """Call ``attempt`` until its result is true, and return it.  ``goal`` is for the error message."""
         deadline, failure = time.monotonic() + TIMEOUT_SECONDS, "no request failed"
         while time.monotonic() < deadline:

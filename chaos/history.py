@@ -15,7 +15,7 @@ from array import array
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import StrEnum
-from typing import IO, Any, TypeVar, get_args
+from typing import IO, Any, get_args
 
 import attrs
 
@@ -469,8 +469,6 @@ Record = (
 FREQUENT = (Operation, Watch, Delivery, WatchEnd, Status, Call, Traffic)
 """The record types that are too numerous to keep in memory during a long run."""
 
-_R = TypeVar("_R")
-
 
 @attrs.frozen
 class Edges:
@@ -512,11 +510,11 @@ class History:
     under_way: dict[int, Request] = attrs.Factory(dict)
     """The in-flight requests of a running test, by id.  They have no record yet."""
 
-    def of(self, kind: type[_R]) -> list[_R]:
+    def of[R](self, kind: type[R]) -> list[R]:
         """Return all records of one type."""
         return [record for record in self.records if isinstance(record, kind)]
 
-    def each(self, kind: type[_R]) -> Iterator[_R]:
+    def each[R](self, kind: type[R]) -> Iterator[R]:
         """Iterate over the records of one type, without loading all of a long history into memory."""
         return (record for record in self.records if isinstance(record, kind))
 

@@ -8,7 +8,6 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import attrs
 
@@ -41,8 +40,6 @@ PIECE_BYTES = 2_000_000
 WINDOW_PIECES = 6
 """The number of pieces in memory at a time.  Together they need about 50 MB."""
 
-_R = TypeVar("_R")
-
 
 @attrs.define
 class Piece:
@@ -70,11 +67,11 @@ class LongHistory(History):
     pieces: list[Piece]
     counts: Counter[tuple[str, str]]
 
-    def of(self, kind: type[_R]) -> list[_R]:
+    def of[R](self, kind: type[R]) -> list[R]:
         """Return all records of one type.  For a frequent type, prefer :meth:`each`."""
         return list(self.each(kind))
 
-    def each(self, kind: type[_R]) -> Iterator[_R]:
+    def each[R](self, kind: type[R]) -> Iterator[R]:
         if kind not in FREQUENT:
             return super().each(kind)
         found = (record for piece in self.pieces for record in self.read(piece, (kind,)))

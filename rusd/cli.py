@@ -9,13 +9,13 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from io import TextIOWrapper
 from types import ModuleType
 from typing import NoReturn
 lazy import faulthandler
+lazy from contextlib import nullcontext
 
 from rusd.base.default_signals import GO_STATUS, end_at, unblock, use_default_actions
 from rusd.isolation import restart

@@ -23,7 +23,7 @@ import math
 import random
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 import trio
@@ -60,7 +60,6 @@ POLL_SECONDS = 0.02
 ASK_SECONDS = 0.08
 """The pause between repeated requests, which are more expensive than checking a condition."""
 
-Response = TypeVar("Response", bound=Message)
 _Undo = Callable[[int], None]
 """A method of :class:`Scene` that ends a member's fault, such as ``resume``."""
 
@@ -514,7 +513,7 @@ class Scene:
         self._lasting.start_soon(watcher.run, name=name)
         return watcher
 
-    async def call(
+    async def call[Response: Message](
         self,
         member: int,
         method: str,

@@ -13,16 +13,17 @@ The ``mypy_extensions`` package has the same decorator, but only the compiler ne
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 __all__ = ["mypyc_attr"]
 
 if TYPE_CHECKING:
     from mypy_extensions import mypyc_attr
 else:
-    C = TypeVar("C", bound=type)
 
-    def mypyc_attr(*, allow_interpreted_subclasses: bool = False, acyclic: bool = False) -> Callable[[C], C]:
+    def mypyc_attr[C: type](
+        *, allow_interpreted_subclasses: bool = False, acyclic: bool = False
+    ) -> Callable[[C], C]:
         """A no-op at runtime.  Only the compiler reads the arguments."""
         return lambda decorated: decorated
 

@@ -1,7 +1,6 @@
 """A server's configuration, with one field for each etcd flag and each rusd-specific flag."""
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 import attrs
@@ -243,7 +242,7 @@ class Config:
     )
     feature_gates: Mapping[str, bool] = flag(
         FEATURE_GATES,
-        MappingProxyType({}),
+        frozendict(),
         "enable or disable optional features, in the form Name=true,Other=false; the names are "
         f"{', '.join(GATES)}",
     )
@@ -889,7 +888,7 @@ class Config:
         )
 
 
-FLAGS: Mapping[str, Flag] = MappingProxyType(flags_of(Config))
+FLAGS: Mapping[str, Flag] = frozendict(flags_of(Config))
 """All configuration flags, keyed by name (without the leading ``--``), in ``--help`` order.
 
 Each value has a ``name``, a ``default``, help text in ``about``, and an ``attribute`` that names its field in

@@ -1,7 +1,6 @@
 """Feature gates, which toggle experimental features: ``--feature-gates=Name=true,Other=false``."""
 
 from collections.abc import Mapping
-from types import MappingProxyType
 
 from rusd.base.values import frozen
 
@@ -16,7 +15,7 @@ class Gate:
     about: str = ""
 
 
-GATES: Mapping[str, Gate] = MappingProxyType(
+GATES: Mapping[str, Gate] = frozendict(
     {
         "CompactHashCheck": Gate(
             False,
@@ -75,7 +74,7 @@ GATES: Mapping[str, Gate] = MappingProxyType(
     }
 )
 
-STAGES: Mapping[str, str] = MappingProxyType({"AllAlpha": "ALPHA", "AllBeta": "BETA"})
+STAGES: Mapping[str, str] = frozendict({"AllAlpha": "ALPHA", "AllBeta": "BETA"})
 """Names that toggle all alpha or all beta gates, except those that are set individually."""
 
 _WORDS = {
@@ -104,7 +103,7 @@ def parse_gates(text: str) -> Mapping[str, bool]:
             given[name] = parse_bool(word)
         except ValueError as error:
             raise ValueError(f"invalid value of {name}={word}, err: {error}") from None
-    return MappingProxyType(given)
+    return frozendict(given)
 
 
 def format_gates(given: Mapping[str, bool]) -> str:

@@ -4,20 +4,19 @@ An old flag is translated to its replacement if it has one, and always causes a 
 """
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import Any
 
 from rusd.config.config import FLAGS
 from rusd.config.errors import Notice, refusal
 from rusd.config.flags import BOOL, STRING, UINT, Kind, one_of
 
-RENAMED: Mapping[str, str] = MappingProxyType(
+RENAMED: Mapping[str, str] = frozendict(
     {f"experimental-{name}": name for name, flag in FLAGS.items() if flag.was_experimental}
     | {"log-output": "log-outputs"}
 )
 """Maps each renamed flag's old name to its current one."""
 
-GATE_FLAGS: Mapping[str, str] = MappingProxyType(
+GATE_FLAGS: Mapping[str, str] = frozendict(
     {
         "experimental-compact-hash-check-enabled": "CompactHashCheck",
         "experimental-enable-lease-checkpoint": "LeaseCheckpoint",
@@ -33,7 +32,7 @@ _NO_V2_API = "rusd has no v2 API, so only v3 clients work"
 _NO_V2_PROXY = "rusd has no v2 proxy"
 _NO_V2_DISCOVERY = "rusd has no v2 discovery"
 
-WITHOUT_SUCCESSOR: Mapping[str, tuple[Kind[Any], str]] = MappingProxyType(
+WITHOUT_SUCCESSOR: Mapping[str, tuple[Kind[Any], str]] = frozendict(
     {
         "enable-v2": (BOOL, _NO_V2_API),
         "experimental-enable-v2v3": (STRING, _NO_V2_API),
@@ -51,7 +50,7 @@ WITHOUT_SUCCESSOR: Mapping[str, tuple[Kind[Any], str]] = MappingProxyType(
 )
 """Maps each old flag that has no replacement to its value type and the reason why it has no effect."""
 
-OLD_KINDS: Mapping[str, Kind[Any]] = MappingProxyType(
+OLD_KINDS: Mapping[str, Kind[Any]] = frozendict(
     {old: FLAGS[name].kind for old, name in RENAMED.items()}
     | dict.fromkeys((*GATE_FLAGS, "debug"), BOOL)
     | {old: kind for old, (kind, _) in WITHOUT_SUCCESSOR.items()}

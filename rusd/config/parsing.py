@@ -5,7 +5,6 @@ from a YAML file alone.  Like all of :mod:`rusd.config`, this does no I/O and do
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any
 
 import attrs
@@ -64,7 +63,7 @@ HIDDEN = "***"
 _NEVER_EMPTY = ("listen-client-urls", "advertise-client-urls", "initial-advertise-peer-urls")
 """URL list flags that fall back to their default when empty, as in etcd."""
 
-KINDS: Mapping[str, Kind[Any]] = MappingProxyType(
+KINDS: Mapping[str, Kind[Any]] = frozendict(
     {name: flag.kind for name, flag in FLAGS.items()}
     | dict(OLD_KINDS)
     | dict.fromkeys(IGNORED, Kind("bool", str, str))

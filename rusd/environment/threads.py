@@ -4,11 +4,9 @@ import os
 import select
 import threading
 from collections.abc import Callable
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 import trio
-
-T = TypeVar("T")
 
 _MAX_THREADS = 16
 
@@ -16,7 +14,7 @@ _MAX_THREADS = 16
 class Threads(Protocol):
     """Runs blocking calls outside of the event loop."""
 
-    async def run(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call ``function(*arguments)`` in a thread and return its result.
 
         A call can't be cancelled once it has begun.
@@ -31,7 +29,7 @@ class WorkerThreads:
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(_MAX_THREADS)
 
-    async def run(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         # An exception that Trio brings back from a thread is part of a reference cycle.
         errors: list[Exception] = []
         result = await trio.to_thread.run_sync(_catch, errors, function, arguments, limiter=self._limiter)
@@ -58,7 +56,7 @@ class LimitedThreads:
         self._threads = threads
         self._slots = trio.Semaphore(limit)
 
-    async def run(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         async with self._slots:
             return await self._threads.run(function, *arguments)
 

@@ -5,15 +5,12 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import TypeVar
 lazy import asyncio  # it takes a twelfth of the startup time of `rusd cluster`
 
 import trio
 
 from rusd.control.calls import InconclusiveError
 from rusd.testing.patched_python import green_threads_problem
-
-T = TypeVar("T")
 
 SIGNAL_SECONDS = 0.25
 """How often a blocked caller wakes up, so that Python can run signal handlers.
@@ -76,7 +73,7 @@ class EventLoop:
             finally:
                 self._cancel()
 
-    def run(self, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    def run[T](self, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Call an async function in the loop, and return its result.  This blocks the calling thread.
 
         Raises the function's exception, and :class:`RuntimeError` if the loop is not running.
@@ -87,7 +84,7 @@ class EventLoop:
                 future.exception(SIGNAL_SECONDS)
         return _result(future)
 
-    async def run_async(self, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def run_async[T](self, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Like :meth:`run`, but for a caller in another asyncio or Trio event loop.
 
         If the caller is cancelled, so is the function.
@@ -101,7 +98,7 @@ class EventLoop:
                 self._ready.result().run_sync_soon(scope.cancel)
         return _result(future)
 
-    def _submit(self, function: Callable[[], Awaitable[T]], scope: trio.CancelScope) -> Future[T]:
+    def _submit[T](self, function: Callable[[], Awaitable[T]], scope: trio.CancelScope) -> Future[T]:
         if not self._ready.done():
             raise RuntimeError("the server was not started; use it in a with statement")
         future: Future[T] = Future()
@@ -130,7 +127,7 @@ class EventLoop:
             raise RuntimeError("the server was stopped") from None
         return future
 
-    def wait(self, function: Callable[[], Awaitable[T]], awaitable_form: str) -> T:
+    def wait[T](self, function: Callable[[], Awaitable[T]], awaitable_form: str) -> T:
         """Like :meth:`run`, but for a function that waits for clients.
 
         Blocking would stall any client in the caller's own event loop.  If the caller has one, the timeout
@@ -142,7 +139,7 @@ class EventLoop:
             advice = f"\nThis wait blocked the test's event loop. Use `await {awaitable_form}(…)` instead."
             raise type(error)(f"{error}{advice if _is_in_event_loop() else ''}") from None
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Like :meth:`run`, but for a synchronous function."""
 
         async def call() -> T:

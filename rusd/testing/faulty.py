@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 from urllib.parse import urlsplit
 
 import attrs
@@ -27,8 +27,6 @@ lazy from rusd.control.routes import Routes
 lazy from rusd.control.watches import Watch
 lazy from rusd.testing.control_port import private_port, start_control
 lazy from rusd.testing.proxy.grpc_proxy import ProxyControl
-
-T = TypeVar("T")
 
 __tracebackhide__ = True  # hide these frames, so that pytest points at the test
 
@@ -1093,7 +1091,7 @@ class FaultyServer(Faulty):
         """
         self._loop.call(lambda: self.control.lose_leader(seconds))
 
-    def _run(self, command: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    def _run[T](self, command: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Run a method of :attr:`control`, and return its result."""
         return self._loop.run(command, *arguments)
 

@@ -6,11 +6,8 @@ One runs each call in the event loop.  The other starts a new thread for each ca
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 import trio
-
-T = TypeVar("T")
 
 
 class InlineThreads:
@@ -26,7 +23,7 @@ class InlineThreads:
     def __init__(self, seconds: Callable[[], float] = lambda: 0.0) -> None:
         self._seconds = seconds
 
-    async def run(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         await trio.lowlevel.checkpoint()
         with trio.CancelScope(shield=True):
             await trio.sleep(self._seconds())
@@ -39,7 +36,7 @@ class EndingThreads:
     Trio keeps its worker threads for ten seconds, so a test that checks for leaked threads would find them.
     """
 
-    async def run(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         await trio.lowlevel.checkpoint()
         token, done = trio.lowlevel.current_trio_token(), trio.Event()
         future: Future[T] = Future()

@@ -6,7 +6,7 @@ order of leases, a lease's remaining seconds, and the storage fields of Status.
 
 from collections.abc import Callable, Iterator
 from itertools import groupby
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -24,8 +24,6 @@ _SORT_KEYS: dict[int, Callable[[kv_pb2.KeyValue], Any]] = {
     rpc_pb2.RangeRequest.MOD: lambda kv: kv.mod_revision,
     rpc_pb2.RangeRequest.VALUE: lambda kv: kv.value,
 }
-
-_M = TypeVar("_M", bound=Message)
 
 
 def normalise(request: Message | None, answer: Answer) -> Answer:
@@ -51,7 +49,7 @@ def normalise(request: Message | None, answer: Answer) -> Answer:
     return Answer(answer.code, answer.details, message)
 
 
-def copy_of[M: Message](message: _M) -> _M:
+def copy_of[M: Message](message: M) -> M:
     """Return a deep copy of a message."""
     copy = type(message)()
     copy.CopyFrom(message)

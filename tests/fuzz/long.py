@@ -3,15 +3,13 @@
 import types
 from collections.abc import Awaitable, Callable, Generator, MutableSet
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
 from rusd.base.steps import Steps, TimeBudget
 from rusd.base.tasks.long_work import LongWork
 from rusd.rpc.grpc import LongAnswer, StatusError
-
-T = TypeVar("T")
 
 
 @types.coroutine
@@ -29,7 +27,7 @@ class HandWork(LongWork):
     def collecting(self, size: int) -> AbstractAsyncContextManager[None]:
         return nullcontext()
 
-    async def run(self, steps: Steps[T], budget: TimeBudget) -> T:
+    async def run[T](self, steps: Steps[T], budget: TimeBudget) -> T:
         try:
             while True:
                 await pause()

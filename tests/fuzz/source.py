@@ -6,9 +6,6 @@ input is a short test, not an error.
 """
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Source:
@@ -42,7 +39,7 @@ class Source:
     def flag(self) -> bool:
         return bool(self.byte() & 1)
 
-    def pick(self, choices: Sequence[T]) -> T:
+    def pick[T](self, choices: Sequence[T]) -> T:
         """Return one of at most 256 ``choices``.  A zero byte picks the first."""
         return choices[self.byte() % len(choices)]
 

@@ -9,7 +9,7 @@ import queue
 import threading
 from collections.abc import Callable, Generator, Sequence
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import attrs
 import grpc
@@ -33,7 +33,6 @@ OPTIONS = [
 ]
 
 Metadata = Sequence[tuple[str, str]]
-_M = TypeVar("_M", bound=Message)
 
 
 @attrs.frozen
@@ -144,8 +143,8 @@ class Client:
 class Duplex[M: Message]:
     """A bidirectional stream.  A background thread passes each response to ``on_message``."""
 
-    def __init__(
-        self, client: Client, name: str, on_message: Callable[[_M], None], metadata: Metadata = ()
+    def __init__[M: Message](
+        self, client: Client, name: str, on_message: Callable[[M], None], metadata: Metadata = ()
     ) -> None:
         self._changed = threading.Condition()
         method = METHODS[name]

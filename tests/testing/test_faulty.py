@@ -1,7 +1,6 @@
 """Planning faults from the test's thread."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import grpc
 import pytest
@@ -12,8 +11,6 @@ from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import Faulty
 from tests.testing.clients import Client
 
-T = TypeVar("T")
-
 
 class CountingLoop(EventLoop):
     """Counts the functions submitted to the event loop, and calls them immediately."""
@@ -22,7 +19,7 @@ class CountingLoop(EventLoop):
         super().__init__()
         self.calls = 0
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         self.calls += 1
         return function()
 

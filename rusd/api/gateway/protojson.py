@@ -16,15 +16,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
 from functools import cache, partial
 from itertools import accumulate, takewhile
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from etcdpb.reflection import is_repeated
 from rusd.store.mvcc.nesting import MAX_DEPTH as MAX_TXN_DEPTH
-
-M = TypeVar("M", bound=Message)
 
 MAX_DEPTH = 3 * MAX_TXN_DEPTH + 10
 """The maximum nesting depth of arrays and objects.  Each transaction level uses three."""
@@ -297,7 +295,7 @@ class JsonReader:
         if _is_too_deep(self._text):
             raise JsonError(_TOO_DEEP)
 
-    def read(self, message_type: type[M]) -> M | None:
+    def read[M: Message](self, message_type: type[M]) -> M | None:
         """Return the next message, or ``None`` at the end.  Raises :class:`JsonError`."""
         text = self._text
         start = _skip_space(text, self._position)

@@ -6,11 +6,9 @@ ended 100,000 streams at once would answer nothing else for ten seconds.
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from rusd.base.tasks.signal import Signal
-
-T = TypeVar("T")
 
 
 class Gradual:
@@ -21,7 +19,7 @@ class Gradual:
         self._jobs: deque[tuple[list[Any], Callable[[Any], None], Callable[[], None] | None]] = deque()
         self._wake = Signal()
 
-    def for_each(
+    def for_each[T](
         self, items: list[T], action: Callable[[T], None], then: Callable[[], None] | None = None
     ) -> None:
         """Schedule ``action`` for each of ``items``, followed by the callback ``then``.

@@ -11,15 +11,13 @@ jobs.
 
 from collections.abc import AsyncIterator, Callable, MutableSet
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import Steps, TimeBudget, discard_steps
 from rusd.base.tasks.signal import Signal
-
-T = TypeVar("T")
 
 
 class LongWork:
@@ -43,7 +41,7 @@ class LongWork:
             yield
             self._after_slice()
 
-    async def run(self, steps: Steps[T], budget: TimeBudget, *, slices_per_turn: int = 1) -> T:
+    async def run[T](self, steps: Steps[T], budget: TimeBudget, *, slices_per_turn: int = 1) -> T:
         """Run ``steps`` to completion and return the result.  ``budget`` is the time budget that they use.
 
         A job with short slices can set ``slices_per_turn`` to run several at a time.  If this call is

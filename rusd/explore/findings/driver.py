@@ -8,7 +8,7 @@ option, because the workers are forked.
 from collections.abc import Callable, Generator, Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 import attrs
 
@@ -18,7 +18,6 @@ from rusd.explore.waits import LAZY_SAMPLE_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
-T = TypeVar("T")
 
 Play = Callable[[Plan, Mode], Outcome]
 """A function that executes one run."""
@@ -109,7 +108,7 @@ class RunRequest(NamedTuple):
     purpose: Purpose | None = None
 
 
-Work = Generator[RunRequest | WaitFor, Outcome, T]
+type Work[T] = Generator[RunRequest | WaitFor, Outcome, T]
 """A task: a generator that yields requests for runs, and returns a ``T``."""
 
 
@@ -169,7 +168,7 @@ class Driver:
         """Return the number of tasks that are waiting for any of ``awaited``."""
         return sum(each.awaits in awaited for each in self._paused)
 
-    def finish(self, work: Work[T]) -> T:
+    def finish[T](self, work: Work[T]) -> T:
         """Run ``work`` to completion, and return its result.  It must not wait or request background runs."""
         try:
             request = self._advance(work, None)

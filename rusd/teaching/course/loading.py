@@ -13,14 +13,12 @@ import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import CodeType, FrameType, ModuleType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from rusd.base.printable import printable
 from rusd.teaching.course.importing import SiblingImporter
 from rusd.teaching.course.interface import Host
 from rusd.teaching.course.wording import without_addresses
-
-T = TypeVar("T")
 
 MAX_ITERATIONS = 1_000_000
 MODULE = "learners_raft"
@@ -90,7 +88,7 @@ class Code(ABC):
         """Begin a run, and return the class ``Raft`` or its equivalent.  Raises :class:`CodeError`."""
 
     @abstractmethod
-    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call the learner's code.  Raises :class:`CodeError`."""
 
     def stack_trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
@@ -183,7 +181,7 @@ class Program(Code):
             )
         return found
 
-    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any) -> T:
         self.iterations = 0
         try:
             result = function(*arguments)

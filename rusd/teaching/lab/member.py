@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -18,8 +18,6 @@ from rusd.testing.member import RecentLines
 from rusd.testing.member_environment import MemberSlot, PausableClock, peer_url
 lazy from rusd.member.replica import Replica
 lazy from rusd.raft import Node
-
-T = TypeVar("T")
 
 SYNC_SECONDS = 0.005
 """How long a disk sync takes in lab time, so that users can see which entries are not durable yet."""
@@ -38,7 +36,7 @@ class LabThreads:
     def __init__(self, clock: LabClock) -> None:
         self._clock = clock
 
-    async def run(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         await self._clock.sleep_until(self._clock.monotonic() + SYNC_SECONDS)
         return function(*arguments)
 

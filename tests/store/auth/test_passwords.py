@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 
@@ -10,8 +9,6 @@ from rusd.base.logs import make_logger
 from rusd.environment import RealClock, WorkerThreads
 from rusd.store.auth.passwords import Passwords, PasswordTooLongError
 from rusd.testing import ListSink
-
-T = TypeVar("T")
 
 FROM_GO = b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga"  # of golang.org/x/crypto/bcrypt
 
@@ -49,7 +46,7 @@ async def test_a_missing_user_takes_the_time_of_a_wrong_password() -> None:
     calls: list[object] = []
 
     class Threads(WorkerThreads):
-        async def run(self, function: Callable[..., T], *arguments: object) -> T:
+        async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
             calls.append(arguments[-1])
             return await super().run(function, *arguments)
 

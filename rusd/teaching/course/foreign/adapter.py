@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
@@ -14,8 +14,6 @@ from rusd.teaching.course.foreign.encoding import Encoding, EncodingError, to_js
 from rusd.teaching.course.foreign.process import Action, Limits, Process, Response
 from rusd.teaching.course.interface import Encoded, Host, Snapshot
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
-
-T = TypeVar("T")
 
 VERSION = 1
 _RESTART_ITERATIONS = 250_000  # starting the process counts as this many loop iterations
@@ -67,7 +65,7 @@ class Foreign(Code):
         self.record = self.record and Record()
         return self._start_server
 
-    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any) -> T:
         self.iterations = 0
         return function(*arguments)
 

@@ -3,11 +3,8 @@
 import random
 from collections.abc import Mapping
 from enum import Enum, auto
-from typing import TypeVar
 
 import attrs
-
-T = TypeVar("T")
 
 HOLD_SECONDS = 4.0
 TOKEN_SECONDS = 6
@@ -191,7 +188,7 @@ class Plan:
 
 
 class _Dice(random.Random):
-    def one_of(self, weights: Mapping[T, float]) -> T:
+    def one_of[T](self, weights: Mapping[T, float]) -> T:
         return self.choices(list(weights), list(weights.values()))[0]
 
     def chance(self, probability: float) -> bool:
