@@ -159,6 +159,8 @@ def start(self, context):
 class Observer:
     def cost(self) -> int | None:
         "Nothing."
+
+lazy import json
 """
     assert sorted(fault.partition(":")[0] for fault in violations(source)) == [
         "10",
@@ -167,6 +169,7 @@ class Observer:
         "21",
         "22",
         "25",
+        "28",
         "3",
         "5",
     ]
@@ -177,6 +180,8 @@ def violations(source: str) -> Iterator[str]:
     tree = ast.parse(source)
     yield from _loggers_of_other_modules(tree)
     for node in ast.walk(tree):
+        if isinstance(node, ast.Import | ast.ImportFrom) and node.is_lazy:
+            yield f"{node.lineno}: import it in the function that needs it, because mypyc ignores `lazy`"
         if isinstance(node, ast.Attribute) and node.attr == "__slots__":
             yield f"{node.lineno}: name the fields in a constant, because compiled classes have no __slots__"
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):

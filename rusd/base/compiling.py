@@ -13,7 +13,7 @@ The ``mypy_extensions`` package has the same decorator, but only the compiler ne
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any  # noqa: TID251
 
 __all__ = ["mypyc_attr"]
 

@@ -1,24 +1,21 @@
-"""Lets a package export names whose modules are imported only when a name is first used."""
+"""Keeps a package's lazy names lazy.
+
+pytest imports ``rusd``, ``rusd.testing`` and ``rusd.explore`` for every project in an environment where rusd
+is installed, so these packages import their names on first use.
+"""
 
 import sys
-from collections.abc import Callable, Mapping
-from importlib import import_module
-from types import ModuleType
+from collections.abc import Mapping
+from types import LazyImportType
+from typing import Any
 
 
-def lazy_exports(
-    package: str, modules: Mapping[str, str], load: Callable[[str], ModuleType] = import_module
-) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
-    """Return ``__getattr__`` and ``__dir__`` for ``package`` (PEP 562).
+def visible_names(namespace: Mapping[str, Any]) -> list[str]:
+    """Return the result of ``dir()`` for the package with these globals.
 
-    ``modules`` maps each name to the module that defines it, and ``load`` imports such a module.
+    freezegun reads every name that ``dir()`` lists, in every module.  That would import the whole server in a
+    test that never uses etcd, so a process with freezegun sees only the names that it has used.
     """
-    namespace = vars(sys.modules[package])
-
-    def find(name: str) -> object:
-        if name not in modules:
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        value = namespace[name] = getattr(load(modules[name]), name)
-        return value
-
-    return find, lambda: sorted({*namespace, *modules})
+    if "freezegun" in sys.modules:
+        return [name for name, value in namespace.items() if type(value) is not LazyImportType]
+    return list({*namespace, *namespace["__all__"]})

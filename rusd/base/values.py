@@ -8,7 +8,7 @@ time.  The result is a normal attrs class that works with ``attrs.evolve``, for 
 from functools import partial
 from operator import attrgetter
 from reprlib import recursive_repr
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any  # noqa: TID251
 
 import attrs
 

@@ -35,29 +35,16 @@ To understand why a service is or is not reported, read the following in order:
 The exit status is 1 for a bug, and 2 if no verdict was possible.  Warnings leave it at 0.
 """
 
-from typing import TYPE_CHECKING
-
-from rusd.base.lazy import lazy_exports
-
-if TYPE_CHECKING:
-    from rusd.explore.fault_kinds import FAULTS
-    from rusd.explore.findings.trace import Finding
-    from rusd.explore.frontends.script import run_test
-    from rusd.explore.options import ExploreError, ExploreWarning
-    from rusd.explore.runs.trial import Run
-    from rusd.explore.schedules.coverage import Coverage
+from rusd.base.lazy import visible_names
+lazy from rusd.explore.fault_kinds import FAULTS
+lazy from rusd.explore.findings.trace import Finding
+lazy from rusd.explore.frontends.script import run_test
+lazy from rusd.explore.options import ExploreError, ExploreWarning
+lazy from rusd.explore.runs.trial import Run
+lazy from rusd.explore.schedules.coverage import Coverage
 
 __all__ = ["FAULTS", "Coverage", "ExploreError", "ExploreWarning", "Finding", "Run", "run_test"]
 
-# These names are imported lazily, because pytest imports this package for every project in an environment
-# where rusd is installed.
-_MODULES = {
-    "FAULTS": "rusd.explore.fault_kinds",
-    "Coverage": "rusd.explore.schedules.coverage",
-    "ExploreError": "rusd.explore.options",
-    "ExploreWarning": "rusd.explore.options",
-    "Finding": "rusd.explore.findings.trace",
-    "Run": "rusd.explore.runs.trial",
-    "run_test": "rusd.explore.frontends.script",
-}
-__getattr__, __dir__ = lazy_exports(__name__, _MODULES)
+
+def __dir__() -> list[str]:
+    return visible_names(globals())

@@ -26,10 +26,9 @@ Shared with ``rusd lab``, ``rusd chaos`` and the benchmarks:
 """
 
 from importlib import import_module
-from types import ModuleType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING  # noqa: TID251
 
-from rusd.base.lazy import lazy_exports
+from rusd.base.lazy import visible_names
 from rusd.testing.patched_python import real_files
 from rusd.version import platform_problem
 
@@ -77,8 +76,8 @@ __all__ = [
     "make_environment",
 ]
 
-# The names above are imported lazily, because pytest imports this package for every project in any
-# environment where rusd is installed.
+# The keyword `lazy` is not enough for these names, because their import must pause pyfakefs, and must explain
+# that rusd doesn't run on Windows.
 _MODULES = {
     "Address": "rusd.testing.handles",
     "ApplyGate": "rusd.testing.kit",
@@ -107,11 +106,15 @@ _MODULES = {
 }
 
 
-def _load(module: str) -> ModuleType:
+def __getattr__(name: str) -> object:
+    if name not in _MODULES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if problem := platform_problem():
         raise ImportError(problem)
     with real_files():
-        return import_module(module)
+        value = globals()[name] = getattr(import_module(_MODULES[name]), name)
+    return value
 
 
-__getattr__, __dir__ = lazy_exports(__name__, _MODULES, _load)
+def __dir__() -> list[str]:
+    return visible_names(globals())

@@ -112,9 +112,9 @@ class Explorable(FaultyServer, WithData):
         """
         # The only import from a higher layer.  It lets a test call etcd.explore(...) without any imports.
         with real_files():
-            from rusd.explore import options as known
-            from rusd.explore.programs.functions import has_code_afterwards
-            from rusd.explore.runs import trial
+            from rusd.explore import options as known  # noqa: PLC0415
+            from rusd.explore.programs.functions import has_code_afterwards  # noqa: PLC0415
+            from rusd.explore.runs import trial  # noqa: PLC0415
 
         cast = trial.Cast(actors, services, processes, async_library, has_code_afterwards(sys._getframe(1)))
         options = known.Options(

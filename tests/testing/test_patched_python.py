@@ -1,6 +1,7 @@
-"""The fixtures in a process that eventlet, gevent or pyfakefs has patched."""
+"""The fixtures in a process that eventlet, gevent, pyfakefs or freezegun has patched."""
 
 import re
+import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -68,3 +69,23 @@ def test_a_patched_socket_module_is_allowed(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setitem(sys.modules, "gevent.monkey", SimpleNamespace(is_module_patched="socket".__eq__))
     with Etcd() as etcd:
         assert etcd.get("a") is None
+
+
+READ_ALL_NAMES = """
+import sys
+import rusd.explore.frontends.plugin, rusd.testing.pytest_plugin
+
+assert {"Etcd", "serve", "run_test"} <= {*dir(rusd.testing), *dir(rusd), *dir(rusd.explore)}
+sys.modules["freezegun"] = sys
+before = dict(sys.modules)
+for name, module in before.items():
+    if name.startswith("rusd"):
+        for attribute in dir(module):
+            getattr(module, attribute)
+print(*sys.modules.keys() - before.keys())
+"""
+
+
+def test_freezegun_imports_no_server_by_reading_all_names() -> None:
+    command = [sys.executable, "-c", READ_ALL_NAMES]
+    assert subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True, timeout=100) == "\n"

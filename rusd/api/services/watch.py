@@ -15,7 +15,7 @@ See :mod:`rusd.store.watch` for the full path of an event.
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 import trio
 

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING  # noqa: TID251
 
 from rusd.member.peers import snapshots
 from rusd.member.peers.codec import MalformedError, decode, decode_answer, encode_answer
@@ -269,7 +269,7 @@ class Service:
             self._receiving -= 1
 
     async def _keep_fetch(self, call: Call, _requests: Requests, _responses: Responses) -> None:
-        from rusd.member.peers.fetching import FetchCall  # a single member never needs the client code
+        from rusd.member.peers.fetching import FetchCall  # a single member never needs the client code  # noqa: PLC0415
 
         caller = self._identify(call)
         assert isinstance(call, StreamCall)

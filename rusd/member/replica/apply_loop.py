@@ -5,7 +5,7 @@ slice, a task applies the rest, and lets other tasks run in between.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING  # noqa: TID251
 
 import trio
 

@@ -1,7 +1,7 @@
 """Two optimizations that reduce syncs and messages.  Raft is correct without them, so you can skip this."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol  # noqa: TID251
 
 if TYPE_CHECKING:
     from rusd.member.replica.outbox import Outbox

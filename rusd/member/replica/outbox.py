@@ -1,7 +1,7 @@
 """Sending a replica's messages, and keeping the network's list of peers up to date."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.member.replica import configuration_changes
 from rusd.raft import Message, MessageType

@@ -34,7 +34,7 @@ next sync.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol  # noqa: TID251
 
 from rusd.raft import Role
 

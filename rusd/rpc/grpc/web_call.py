@@ -5,7 +5,7 @@ the same port as gRPC calls, and are distinguished by their content type.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.rpc.grpc.metadata import Header
 from rusd.rpc.grpc.registry import CallCounts, HandlerKind, Method

@@ -235,7 +235,7 @@ class GrpcConnection:
             self.engine.finish(call)
         elif isinstance(call, WebCall):
             # Imported lazily, because only clients such as curl and browsers need it.
-            from rusd.rpc.net.web import answer
+            from rusd.rpc.net.web import answer  # noqa: PLC0415
 
             if self._http is not None:
                 await answer(call, self._http, self._clock, self._log)

@@ -429,7 +429,7 @@ class Server:
 
     async def _serve_http(self, client: _Client, handler: HttpHandler) -> None:
         # Imported lazily, because many servers receive only gRPC.
-        from rusd.rpc.net.http1 import HttpConnection
+        from rusd.rpc.net.http1 import HttpConnection  # noqa: PLC0415
 
         connection = HttpConnection(
             client.channel,

@@ -325,7 +325,7 @@ def _make_signed_tokens(
     options: dict[str, str], environment: Environment, log: Logger, read_file: Callable[[str], bytes]
 ) -> Tokens:
     # Imported here, because the cryptography library is slow to load and few servers need it.
-    from rusd.store.auth.signed_tokens import SIGN_METHODS, KeyFileError, SignedTokens, load_keys
+    from rusd.store.auth.signed_tokens import SIGN_METHODS, KeyFileError, SignedTokens, load_keys  # noqa: PLC0415
 
     ttl = DEFAULT_TTL_SECONDS
     try:

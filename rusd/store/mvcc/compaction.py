@@ -30,7 +30,7 @@ compactions of a large store would queue up forever, because each one examines a
 import enum
 import sys
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.base.steps import CHEAP, Steps, TimeBudget
 from rusd.store.mvcc.hashing import KvHasher, remember

@@ -18,7 +18,7 @@ The first two thresholds grow with the store, because a compaction also examines
 The last is reached only if a reader blocks compactions for a long time, such as a very slow follower.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING  # noqa: TID251
 
 if TYPE_CHECKING:
     from rusd.store.mvcc.store import Store

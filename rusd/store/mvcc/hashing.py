@@ -26,7 +26,7 @@ Source: ``server/storage/mvcc/hash.go`` and ``key_index.go`` in etcd.
 
 import struct
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING  # noqa: TID251
 
 import google_crc32c
 

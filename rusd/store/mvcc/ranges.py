@@ -13,7 +13,7 @@ Records that compare equal are returned in key order.  In etcd, their order is r
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol  # noqa: TID251
 
 from rusd.base.compiling import mypyc_attr
 from rusd.base.sorting import sort_by_steps

@@ -15,7 +15,7 @@ Numbers are little-endian.  :mod:`rusd.member.storage.snapshot` writes the chunk
 """
 
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import Steps, TimeBudget
@@ -168,7 +168,7 @@ class Loader:
         return store
 
     def _begin(self, chunk: bytes) -> None:
-        from rusd.store.mvcc.store import Store
+        from rusd.store.mvcc.store import Store  # noqa: PLC0415
 
         if self._store is not None or len(chunk) != _HEADER.size:
             raise SnapshotFormatError("the header is malformed")

@@ -11,7 +11,7 @@ lists are built separately.  They replace the old lists in the last step.
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from sortedcontainers import SortedList
 

@@ -10,7 +10,7 @@ watcher at risk of being cancelled by a compaction.
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.store.watch.history import Record
 from rusd.store.watch.publication import Delivery, Publication

@@ -21,7 +21,7 @@ When a watcher reaches the current revision, it becomes live before any other ta
 
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.store.watch.encoding import Message, control_response
 from rusd.store.watch.index import Position

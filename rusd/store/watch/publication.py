@@ -27,7 +27,7 @@ previous value is not kept.  In the reserve, each delivery also counts 1 KiB.
 
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.base.sizes import SIZES
 from rusd.store.watch.history import Record

@@ -1,7 +1,7 @@
 """Turns a watcher's changes into responses.  All events leave through :class:`Responder`."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.store.watch.encoding import (
     STEP_BYTES,

@@ -14,7 +14,7 @@ A watcher is in one of these states:
 """
 
 from enum import Enum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251
 
 from rusd.store.watch.encoding import watch_id_field
 
