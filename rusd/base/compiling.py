@@ -12,7 +12,6 @@ instance, plus the time spent scanning them.  They must never be part of a refer
 The ``mypy_extensions`` package has the same decorator, but only the compiler needs that package.
 """
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any  # noqa: TID251
 
 __all__ = ["mypyc_attr"]
@@ -21,9 +20,7 @@ if TYPE_CHECKING:
     from mypy_extensions import mypyc_attr
 else:
 
-    def mypyc_attr[C: type](
-        *, allow_interpreted_subclasses: bool = False, acyclic: bool = False
-    ) -> Callable[[C], C]:
+    def mypyc_attr(*, allow_interpreted_subclasses: bool = False, acyclic: bool = False) -> Any:
         """A no-op at runtime.  Only the compiler reads the arguments."""
         return lambda decorated: decorated
 

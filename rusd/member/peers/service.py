@@ -269,7 +269,7 @@ class Service:
             self._receiving -= 1
 
     async def _keep_fetch(self, call: Call, _requests: Requests, _responses: Responses) -> None:
-        from rusd.member.peers.fetching import FetchCall  # a single member never needs the client code  # noqa: PLC0415
+        from rusd.member.peers.fetching import FetchCall  # noqa: PLC0415 - a single member has no peer
 
         caller = self._identify(call)
         assert isinstance(call, StreamCall)
