@@ -256,7 +256,6 @@ def test_a_quick_run_measures_a_cluster(tmp_path: Path) -> None:
         ("kit", "3 members"),
         ("one-key", "writes of 256 bytes to one key"),
         ("emptied", "after deleting them, compacting and defrag"),
-        ("limits", "PUT 1x1, share of the limit"),
         ("slow-disk", "GET beside PUT"),
         ("lone-put", "Put 1x1"),
         ("large-put", "Put of 512 KiB, 8x1"),

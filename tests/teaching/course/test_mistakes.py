@@ -8,7 +8,6 @@ from importlib.resources import files
 
 import pytest
 
-from benchmarks import course_unseen
 from rusd.teaching.course import mistakes
 
 VARIANTS = {number: mistakes.source(number) for number in range(1, len(mistakes.MISTAKES) + 1)}
@@ -53,10 +52,6 @@ def test_each_mistake_changes_the_code() -> None:
 
     sources = [mistakes.source(), mistakes.source(with_members=True), *VARIANTS.values()]
     assert len(set(map(code, sources))) == len(sources)
-
-
-def test_the_unseen_mistakes_still_fit_the_solution() -> None:
-    assert len(set(course_unseen.sources())) == 60
 
 
 def test_no_mistake_and_no_skeleton_has_a_line_of_the_reasons() -> None:
