@@ -13,7 +13,7 @@ from pathlib import Path
 
 import attrs
 
-from benchmarks.generator import Generator, build
+from benchmarks.generator import Generator
 from benchmarks.members import Cluster
 from benchmarks.readings import Better, Reading, Series, collect
 from benchmarks.servers import BenchmarkError, Server, Subject
@@ -47,7 +47,6 @@ class Sizes:
     paged: int = 50_000  # "old-pages": keys
     later_puts: int = 20_000  # "old-pages": writes after the listed revision
     watchers: int = 1_000  # "fan-out"
-    past_watchers: int = 2_000
     idle_watchers: int = 10_000
     idle_connections: int = 100
     remembered: tuple[int, ...] = (1_000, 100_000)  # "memory": keys
@@ -76,7 +75,6 @@ QUICK = Sizes(
     paged=5_000,
     later_puts=2_000,
     watchers=100,
-    past_watchers=100,
     idle_watchers=500,
     idle_connections=10,
     remembered=(1_000,),
@@ -107,13 +105,6 @@ class Bench:
     sizes: Sizes = FULL
     shapes: Sequence[Shape] = SHAPES
     _servers: int = 0
-    _client: Generator | None = None
-
-    def client(self) -> Generator:
-        """Return the generator that uses etcd's Go client.  The first call builds it."""
-        if self._client is None:
-            self._client = build(self.folder, "client")
-        return self._client
 
     def server(self, subject: Subject) -> Server:
         """Return a new server with its own empty folder.  It is not started yet."""

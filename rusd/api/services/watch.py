@@ -150,7 +150,7 @@ class OpenStream:
         """Handle a request in the connection's read callback, or return False to leave it to the task.
 
         Go clients wait for each "created" response before they send the next request.  Avoiding the task
-        switch saves a fifth of the CPU time for such a watch (benchmark "past-watchers").
+        switch saves a fifth of the CPU time for such a watch, measured with 2,000 that begin in the past.
         """
         service = self._service
         if service.spent_in_callbacks >= READ_CALLBACK_MICROSECONDS:

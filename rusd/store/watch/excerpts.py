@@ -2,7 +2,7 @@
 
 Many watchers often get the same change at about the same time: when it is new, or when they all resume after
 a restart.  The first one encodes the event and stores it here as an *excerpt*, and the others reuse these
-bytes (benchmarks "fan-out" and "past-watchers").
+bytes (benchmark "fan-out").
 
 Unsent revisions keep no encoded events.  A full cache accepts no more events, and is emptied after a while.
 So if the watchers need more events than fit, most misses cost only the encoding, as without a cache.
