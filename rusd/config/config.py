@@ -64,7 +64,6 @@ class Retention(NamedTuple):
 class Config:
     """A server's settings.  ``Config()`` uses etcd's defaults.  Fields are passed as keyword arguments, and
     instances are immutable.  ``attrs.evolve(config, name="a")`` returns a modified copy.
-    :func:`~rusd.config.parse` builds a configuration from flags, variables or a file.
 
     Each field is named after a flag, with underscores instead of dashes: ``data_dir`` is ``--data-dir``.
     Durations are in seconds, except ``heartbeat_interval`` and ``election_timeout``, which are in
@@ -80,8 +79,7 @@ class Config:
       :func:`~rusd.serve` ignores them.  It rejects ``control`` and ``frozen_time``.
 
     Raises:
-        ValueError: A string isn't a valid URL.  Other checks run when a server starts, or in
-            :func:`~rusd.config.validate`.
+        ValueError: A string isn't a valid URL.  Other checks run when a server starts.
 
     Example:
         from rusd import Config

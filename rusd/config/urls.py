@@ -14,10 +14,7 @@ SCHEMES = ("http", "https", "unix", "unixs")
 
 @frozen
 class Url:
-    """A listen or advertise URL.  :func:`parse_url` parses it, and ``str()`` formats it.
-
-    The last four fields have no effect on connections.  They are kept because other members and clients see
-    the URL as a string, and member ids are derived from it.
+    """A listen or advertise URL.  ``str()`` formats it.
 
     Attributes:
         scheme: "http", "https", "unix" or "unixs".
@@ -32,6 +29,8 @@ class Url:
     scheme: str
     host: str
     port: int
+    # These fields have no effect on connections.  They are kept because other members and clients see the
+    # URL as a string, and member ids are derived from it.
     separator: str = "://"
     user: str = ""
     suffix: str = ""

@@ -213,10 +213,9 @@ class Environment:
         random: The source of all random numbers.
         log_sink: The destination of the server's log lines.
         hooks: Callbacks for tests.  By default, they do nothing.
-        threads: Runs blocking calls.  The default is :class:`WorkerThreads`.
-        resolver: Resolves host names.  The default is :class:`SystemResolver`.
-        service_records: Looks up SRV records for ``--discovery-srv``.  The default is
-            :class:`DnsServiceRecords`.
+        threads: Runs blocking calls.  The default uses real threads.
+        resolver: Resolves host names.  The default is the system's resolver.
+        service_records: Looks up SRV records for ``--discovery-srv``.  The default queries DNS.
     """
 
     clock: Clock

@@ -19,12 +19,17 @@ class Clock(Protocol):
 
         import rusd.testing
         import trio
-        from rusd.environment import RealClock
 
 
-        class DayAhead(RealClock):
+        class DayAhead:
+            def monotonic(self):
+                return time.monotonic()
+
             def time(self):
                 return time.time() + 24 * 3600
+
+            async def sleep_until(self, deadline):
+                await trio.sleep(max(0, deadline - time.monotonic()))
 
         async def main():
             environment = rusd.testing.make_environment(clock=DayAhead())

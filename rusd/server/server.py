@@ -122,8 +122,7 @@ async def serve(
     An exception that your block raises is wrapped in an ``ExceptionGroup``, so catch it with ``except*``.
 
     Args:
-        config: The settings.  :func:`rusd.config.parse` builds them from flags, variables or a file.
-            ``ready_file`` and ``end_with_parent`` are ignored.
+        config: The settings.  ``ready_file`` and ``end_with_parent`` are ignored.
         environment: The clock, disk and network.  None means :func:`real_environment`, with the log going to
             ``config.log_outputs``.  If you pass your own environment, ``config.log_outputs`` and
             ``config.unsafe_no_fsync`` are ignored.

@@ -117,7 +117,7 @@ def local_config(**settings: Any) -> Config:
         import rusd.testing
 
         config = rusd.testing.local_config(max_txn_ops=10)
-        assert config.in_memory
+        assert config.data_dir == ":memory:"
     """
     any_port = "http://127.0.0.1:0"
     defaults = member_settings("default", any_port, any_port) | {"data_dir": ":memory:", "log_level": "warn"}
@@ -142,10 +142,10 @@ def make_environment(
             ``data_dir`` setting isn't ``:memory:``.
         transport: The network, such as a :class:`MemoryTransport`.  None means real sockets.
         seed: The seed for the server's random number generator.
-        hooks: Hooks that let the test intervene, such as an :class:`ApplyGate`.
+        hooks: Callbacks for rusd's own tests.  This argument is internal, and may change.
         log_sink: Where to write the log.  Defaults to a new :class:`ListSink`, which you can read as
             ``environment.log_sink``.
-        threads: Runs blocking calls, for example :class:`InlineThreads`.  None means real threads.
+        threads: Runs blocking calls.  None means real threads.
 
     Example:
         import rusd.testing

@@ -64,7 +64,8 @@ def test_each_method_of_a_test_server_has_its_arguments_and_an_example() -> None
         ("testing.md", "ManualClock", "[`time`](environment.md#clocktime)"),  # its protocol explains it
         ("testing.md", "Held.wait", "- **`timeout`** (`float`, default `10.0`): "),  # from a constant
         ("testing.md", "Member.hold", "**Returns:** A [`Held`]"),  # its text begins with a role
-        ("scenarios.md", "Scene.do", "[`Answer`](scenarios.md#class-answer)"),  # net.md has an Answer too
+        ("scenarios.md", "Scene.do", "[`Answer`](scenarios.md#class-answer)"),  # it links to its own page
+        ("rusd.md", "Environment", "    log_sink,\n    *,\n    threads="),  # without the internal `hooks`
         ("rusd.md", "Server", "- **`client_urls`**: "),  # the constructor sets it
         ("rusd.md", "Config", "- **`grpc_keepalive_timeout`** (`float`, default `20.0` seconds): "),
     ],
