@@ -11,7 +11,7 @@ from tests.testing.clients import Client
 @pytest.mark.parametrize("page", ["none", "opened", "to be saved"])
 @pytest.mark.parametrize("fault", ["outage", "break_watches", "restart"])
 def test_a_fault_scans_the_sockets_only_for_a_page(monkeypatch, tmp_path, fault, page):
-    monkeypatch.setattr("rusd.environment.system.clients.connected_programs", scan := Mock(return_value={}))
+    monkeypatch.setattr("rusd.control.programs.connected_programs", scan := Mock(return_value={}))
     monkeypatch.setenv("RUSD_TIMELINE_DIR", str(tmp_path) if page == "to be saved" else "")
     with Etcd() as etcd, Client(etcd.endpoint) as client:
         if page == "opened":
