@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
+from enum import Enum, auto
 from typing import Any
+
+import attrs
 
 from rusd.api.services import errors
 from rusd.control import hints, leaderless, outages
@@ -40,15 +43,52 @@ def kit_calls(
                 test.add(record, history.records[:index], history.records[index + 1 :])
     except _InexpressibleError:
         return []
-    return test.statements if history.faults else []
+    return test.statements() if history.faults else []
 
 
 def _do(command: str, **arguments: Any) -> Invocation:
     return Invocation(command, arguments)
 
 
+@attrs.define
+class _Step:
+    """A part of the test that makes the programs call etcd: their start, or a fault such as an outage.
+
+    A fault at one of those calls is planned before the step, because the call may come at once.
+    """
+
+    actions: list[Statement]
+    previous_call: int = 0
+    """The number of the last call before this step.  A planned fault counts only later calls."""
+    is_in_hold: bool = False
+    """Whether a program is held when the step begins."""
+    planned: list[Statement] = attrs.Factory(list)
+
+
+@attrs.frozen
+class _CallKind:
+    """What a call has in common with its repetitions.  ``stem`` is None if the call has no key."""
+
+    method: str
+    client: str | None
+    stem: bytes | None
+    has_lease: bool
+
+
+class _Activity(Enum):
+    """The kinds of work that a program may begin in any order, so that a test must wait for each one."""
+
+    WATCHING = auto()
+    RENEWING = auto()
+    OTHER = auto()
+
+    @classmethod
+    def of(cls, call: SeenCall) -> _Activity:
+        return {WATCH: cls.WATCHING, RENEWAL: cls.RENEWING}.get(call, cls.OTHER)
+
+
 class _Test:
-    """The statements so far.  A fault at a call is planned before the step that leads to that call."""
+    """The test so far, as a list of steps."""
 
     def __init__(self, history: History, log: Sequence[SeenCall], requiring_leader: Collection[str]) -> None:
         self._requiring_leader = requiring_leader
@@ -56,13 +96,13 @@ class _Test:
         self._calls = {each.number: each for each in calls if each.client}
         callers = sorted({each.client for each in self._calls.values()} | {it.actor for it in history.faults})
         self._names = callers if callers[1:] else []
-        self.statements: list[Statement] = [_do("address_for", name=name) for name in self._names]
-        self._plan_at = len(self.statements)
-        self._planned_after = 0  # the number of the last call that a fault planned there doesn't count
-        self._is_holding = False  # whether that position is inside a hold
-        self.statements.append(
-            "Start each program here, with its address from above." if self._names else START
-        )
+        start = "Start each program here, with its address from above." if self._names else START
+        self._steps = [_Step([start])]
+
+    def statements(self) -> list[Statement]:
+        """Return the whole test."""
+        addresses = [_do("address_for", name=name) for name in self._names]
+        return [*addresses, *(each for step in self._steps for each in (*step.planned, *step.actions))]
 
     def add(self, fault: FaultBegan, before: Sequence[Record], after: Sequence[Record]) -> None:
         """Add the statements for ``fault``, which lies between the records ``before`` and ``after``."""
@@ -78,14 +118,14 @@ class _Test:
             self._await_idle(fault, before)
         else:
             self._hold(fault, before)
-        self._plan_at, self._is_holding = len(self.statements), not fault.hits_idle_service
         seen = [each.call.number for each in before if isinstance(each, Call)]
-        self._planned_after = max([fault.call.number if fault.call else 0, *seen])
-        self.statements += self._effect(fault, after)
-        if self._is_holding:
+        previous_call = max([fault.call.number if fault.call else 0, *seen])
+        step = _Step(self._effect(fault, after), previous_call, is_in_hold=not fault.hits_idle_service)
+        if step.is_in_hold:
             if fault.kind.pauses and self._names:
-                self.statements.append("Let the other programs do their work here.")
-            self.statements.append(_do("release"))
+                step.actions.append("Let the other programs do their work here.")
+            step.actions.append(_do("release"))
+        self._steps.append(step)
 
     def _client(self, name: str) -> str | None:
         return name if self._names else None
@@ -93,22 +133,27 @@ class _Test:
     def _filter(self, call: SeenCall) -> dict[str, Any]:
         """Return arguments that select ``call`` in any run, although its key may contain a random id."""
         chosen: dict[str, Any] = {"method": str(call), "client": self._client(call.client)}
-        for keys in (*call.access.writes, *call.access.reads)[:1]:
+        if (keys := _first_keys(call)) is not None:
             stem = stable_prefix(keys.key)
             is_prefix = stem != keys.key or keys == KeyRange.of_prefix(stem)
             chosen["prefix" if is_prefix else "key"] = stem or None
         return chosen
+
+    def _kind_of(self, call: SeenCall) -> _CallKind:
+        keys = _first_keys(call)
+        stem = None if keys is None else stable_prefix(keys.key)
+        return _CallKind(str(call), self._client(call.client), stem, has_lease=bool(call.access.leases))
 
     def _earlier(self, call: SeenCall, after: int) -> list[SeenCall]:
         calls = (each for number, each in self._calls.items() if after < number < call.number)
         return select(**self._filter(call), clients=self._names).among(calls)
 
     def _plan(self, command: str, call: SeenCall, **arguments: Any) -> None:
-        if call.number <= self._planned_after:
+        step = self._steps[-1]
+        if call.number <= step.previous_call:
             raise _InexpressibleError
-        skip = len(self._earlier(call, self._planned_after))
-        self.statements.insert(self._plan_at, _do(command, **self._filter(call), skip=skip, **arguments))
-        self._plan_at += 1
+        skip = len(self._earlier(call, step.previous_call))
+        step.planned.append(_do(command, **self._filter(call), skip=skip, **arguments))
 
     def _fail(self, fault: FaultBegan, hit: Call) -> None:
         if fault.kind.awaits_deadline:
@@ -124,28 +169,30 @@ class _Test:
 
     def _hold(self, fault: FaultBegan, before: Sequence[Record]) -> None:
         """Stop the program at the call or event at which the fault began."""
-        if self._is_holding:
+        step = self._steps[-1]
+        if step.is_in_hold:
             raise _InexpressibleError
         if fault.call is not None:
             self._plan("hold", fault.call)
         elif any(isinstance(each, Event) and each.actor == fault.actor for each in before):
             raise _InexpressibleError  # a hold can't skip events
         else:
-            self.statements.insert(self._plan_at, _do("hold_events", client=self._client(fault.actor)))
-        self.statements.append(_do("wait", timeout=_timeout(fault, before)))
+            step.planned.append(_do("hold_events", client=self._client(fault.actor)))
+        step.actions.append(_do("wait", timeout=_timeout(fault, before)))
 
     def _await_idle(self, fault: FaultBegan, before: Sequence[Record]) -> None:
         """Wait for each program's last watch, and for the last kind of call that it began to make."""
-        firsts: dict[object, Call] = {}
+        step = self._steps[-1]
+        firsts: dict[_CallKind, Call] = {}
         for each in before:
-            if isinstance(each, Call) and each.call.has_succeeded and each.call.number > self._planned_after:
-                firsts.setdefault((*self._filter(each.call).values(), bool(each.call.access.leases)), each)
-        lasts = {(each.actor, each.call == WATCH, each.call == RENEWAL): each for each in firsts.values()}
+            if isinstance(each, Call) and each.call.has_succeeded and each.call.number > step.previous_call:
+                firsts.setdefault(self._kind_of(each.call), each)
+        lasts = {(each.actor, _Activity.of(each.call)): each for each in firsts.values()}
         for each in sorted(lasts.values(), key=lambda each: each.at):
             earlier = [call for call in self._earlier(each.call, 0) if call != WATCH or call.access.reads]
             count = 1 + sum(bool(call.has_succeeded) for call in earlier)
             which = self._filter(each.call)
-            self.statements.append(_do("wait_for_call", **which, count=count, timeout=_timeout(each, before)))
+            step.actions.append(_do("wait_for_call", **which, count=count, timeout=_timeout(each, before)))
 
     def _effect(self, fault: FaultBegan, after: Sequence[Record]) -> list[Statement]:
         client = self._client(fault.actor)
@@ -185,6 +232,10 @@ class _Test:
             case _:
                 raise _InexpressibleError
         return list(statements)
+
+
+def _first_keys(call: SeenCall) -> KeyRange | None:
+    return next(iter(call.access.writes + call.access.reads), None)
 
 
 def _timeout(awaited: Record, before: Sequence[Record]) -> float:
