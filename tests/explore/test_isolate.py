@@ -18,6 +18,7 @@ from tests.explore.simulated import explore, now, pause, spawn
 pytestmark = pytest.mark.full
 
 TTL = 6
+CUT = "a.idle.1=isolate"
 
 
 def call(address, path, **request):
@@ -125,7 +126,7 @@ def row_of(result):
 @pytest.mark.parametrize("campaign", [with_one_key, with_a_queue])
 def test_a_leader_that_works_until_etcd_stops_it_fails_the_check(campaign):
     (bug,) = Election(campaign, overtime=math.inf).search().failures
-    assert (bug.kind, bug.replay) == ("check", "a.idle.1=isolate")
+    assert (bug.kind, bug.replay) == ("check", CUT)
     assert "after b took over" in str(bug)
     assert 'etcd.outage("silent", client="a")' in str(bug)
 
@@ -160,7 +161,7 @@ def test_the_lease_ends_two_seconds_after_its_ttl_from_the_last_renewal():
         return False
 
     election = Election(campaign, ttl=30)
-    election.search(replay="a.idle.1=isolate")
+    election.search(replay=CUT)
     expired_at = min(at for at in ends if at > election.renewals[0][1])
     renewed_at = max(at for name, at in election.renewals if name == "a" and at < expired_at)
     assert 32 <= expired_at - renewed_at < 32.5
@@ -202,6 +203,56 @@ def test_the_overlap_counts_from_the_last_takeover(other_role, reads_first):
         return now() > free_since.setdefault(lease, now()) + 9 and with_one_key(address, lease)
 
     assert Election(campaign, overtime=math.inf).search().failures
+
+
+@pytest.mark.parametrize("members", ["svc/members/", "svc/member-"])
+@pytest.mark.parametrize("reads_by_name", [False, True])
+def test_a_listing_of_the_leader_and_the_members_does_not_end_the_cut(members, reads_by_name):
+    free_since = {}
+
+    def campaign(address, lease):
+        leads = address.name == "a" and create(address, "svc/leader", lease)
+        create(address, members + address.name, lease)
+        listed = call(address, "kv/range", key=encode("svc/"), range_end=encode("svc0"))["kvs"]
+        if address.name == "a":
+            return leads
+        if reads_by_name:
+            call(address, "kv/range", key=encode("svc/leader"))
+        if found := [each for each in listed if each["key"] == encode("svc/leader")]:
+            return found[0]["lease"] == lease
+        return now() > free_since.setdefault(lease, now()) + 9 and create(address, "svc/leader", lease)
+
+    assert Election(campaign, overtime=math.inf).search(replay=CUT).failures
+
+
+class ElectionAmongMembers(Election):
+    """Each copy also has a member's key with a short lease, and reads those of the others."""
+
+    def serve(self, address):
+        def register():
+            while True:
+                with suppress(*ERRORS):
+                    lease = call(address, "lease/grant", TTL=TTL)["ID"]
+                    while "TTL" in call(address, "lease/keepalive", ID=lease).get("result", ()):
+                        join_members(address, lease)
+                        call(
+                            address, "kv/range", key=encode(f"members/{'b' if address.name == 'a' else 'a'}")
+                        )
+                        pause(TTL / 3)
+                pause(TTL / 3)
+
+        pause(0 if address.name == "a" else 1)  # so that a is the leader in every run
+        spawn(register)
+        super().serve(address)
+
+
+def test_the_cut_outlasts_the_leaders_lease_and_not_only_a_members():
+    assert ElectionAmongMembers(with_a_queue, overtime=math.inf, ttl=40).search(replay=CUT).failures
+
+
+def test_a_wanted_key_that_outlives_the_cut_leaves_no_verdict():
+    with pytest.raises(ExploreError, match="no other service took over queue/"):
+        ElectionAmongMembers(with_a_queue, overtime=math.inf, ttl=150).search(replay=CUT)
 
 
 def test_a_standby_may_make_its_first_attempt_during_the_cut():
@@ -259,7 +310,7 @@ def test_without_a_takeover_there_is_no_verdict():
     assert (result.has_no_verdict, result.coverage.untested) == (True, ("isolate",))
     assert row_of(result).startswith("? no other service took over leader while a was cut off")
     with pytest.raises(ExploreError, match="no other service took over"):
-        election.search(replay="a.idle.1=isolate")
+        election.search(replay=CUT)
 
 
 @pytest.mark.parametrize("election", [Election(with_own_keys), Election(copies=1)], ids=["registry", "alone"])
@@ -296,7 +347,7 @@ def test_a_pass_of_the_standby_does_not_stand_in_for_the_holder():
 def test_a_requested_cut_comes_first_and_is_never_combined():
     result = Election().search(faults="default,isolate", runs=3)
     assert row_of(result).startswith("✓")
-    cut, lost = Deviation.parse("a.idle.1=isolate"), Deviation.parse("b.range.ad7.1=lost")
+    cut, lost = Deviation.parse(CUT), Deviation.parse("b.range.ad7.1=lost")
     assert not lost.may_follow([cut])
     assert not cut.may_follow([lost])
 

@@ -7,7 +7,9 @@ in a range that the rival has asked about.  That covers a single key that all co
 queue under a prefix.  The rival has taken it over once the oldest leased key in that range is its own.
 
 Nothing shows which key guards the work, so the cut waits for all of them.  But some are never taken, such as
-a member's address, or the key of a waiter in the middle of a queue.
+a member's address, or the key of a waiter in the middle of a queue.  A rival whose oldest key has another
+pattern, such as ``svc/member-b`` after ``svc/leader``, may only be listing its peers.  So the cut still waits
+for that key itself to be taken.
 """
 
 import math
@@ -18,6 +20,7 @@ from typing import NamedTuple
 from rusd.control.calls import KeyRange
 from rusd.explore.history import Call, Change, History, Incident, Record
 from rusd.explore.rules.steady_states import is_long_lease
+from rusd.explore.schedules.keys import pattern
 from rusd.explore.waits import SILENCE, STEP_DOWN_SECONDS
 
 
@@ -36,11 +39,13 @@ class Takeover(NamedTuple):
 
     name: str
     leases: frozenset[int]
+    """The leases of all wanted keys."""
+    likely_leases: frozenset[int]
     """The leases of the keys that most likely guard the work."""
     has_vacancy: bool = False
     """Whether one of the keys has not been taken."""
     missing: bytes = b""
-    """A vacant key that is contested, so that the run proves nothing."""
+    """A vacant key because of which the run proves nothing: it is contested, or it has not even expired."""
     key: bytes = b""
     """The key that was taken last, by ``successor`` at the time ``at``."""
     successor: str = ""
@@ -67,15 +72,24 @@ def find_takeover(history: History) -> Takeover | None:
     contested = {claim.key for claim in claims if claim.is_contest}
     vacant = {claim.key for claim in claims}
     likely = (contested | {claim.key for claim in claims if not claim.keys.end}) or vacant
-    takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in likely))
+    leases = frozenset(leased[key].lease for key in vacant)
+    takeover = Takeover(cut.actor, leases, frozenset(leased[key].lease for key in likely))
     claims = [claim for claim in claims if claim.is_contest or claim.key not in contested]
+    replaced: set[bytes] = set()
     for record in records[position:]:
         _apply(record, leased)
         for rival, keys, key, _ in claims:
-            if key in vacant and (owner := _oldest(leased, keys)) and owner.actor == rival:
+            owner = leased.get(key) or _oldest(leased, keys)
+            if key not in vacant or owner is None or owner.actor != rival:
+                continue
+            is_certain = pattern(owner.key) == pattern(key)
+            if is_certain:
                 vacant.remove(key)
+            if is_certain or key not in replaced:
+                replaced.add(key)
                 takeover = takeover._replace(key=key, successor=rival, at=record.at)
-    return takeover._replace(has_vacancy=bool(vacant), missing=min(vacant & contested, default=b""))
+    missing = vacant.intersection(contested or leased)
+    return takeover._replace(has_vacancy=bool(vacant), missing=min(missing, default=b""))
 
 
 def leader_ttl(ttls: Collection[int]) -> int:
