@@ -89,7 +89,7 @@ class _Values:
 
     def __init__(self, calls: Sequence[KeyOperation]) -> None:
         compares = [compare for call in calls for compare in call.compares if compare.target == "value"]
-        results = [result for call in calls if call.claims for result in call.claims[1]]
+        results = [*call.claims[1] for call in calls if call.claims]
         self._mentioned = {str(compare.operand) for compare in compares}
         self._mentioned.update(*(result for result in results if isinstance(result, tuple)))
         self._are_ordered = any(compare.relation in ("<", ">") for compare in compares)

@@ -84,7 +84,7 @@ class ResponseRates:
     @classmethod
     def of(cls, history: History, counts: Counter[tuple[str, bool]]) -> ResponseRates:
         """Compute the rates from the result of :func:`count`.  There are none unless the workloads ran."""
-        names = [name for run in history.of(Run) for name in run.workloads] if history.of(Load) else []
+        names = [*run.workloads for run in history.of(Run)] if history.of(Load) else []
         return cls(
             {
                 name: ResponseRate(counts[name, True], counts[name, True] + counts[name, False])

@@ -24,8 +24,8 @@ def check(history: History) -> list[Violation]:
     """Check the counters, lists and accounts."""
     operations = [one for one in history.operations if isinstance(one.request, KeyRequest)]
     earlier = history.edges.increments
-    violations = [one for key in COUNTERS for one in _check_counter(key, operations, earlier.get(key, 0))]
-    violations += [violation for key in LISTS for violation in _check_list(key, operations)]
+    violations = [*_check_counter(key, operations, earlier.get(key, 0)) for key in COUNTERS]
+    violations += [*_check_list(key, operations) for key in LISTS]
     return violations + _check_accounts(operations)
 
 

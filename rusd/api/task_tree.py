@@ -49,7 +49,7 @@ def _draw(nurseries: list[trio.Nursery], indent: str) -> Iterator[str]:
 
     Childless tasks with the same name share a line, because a connection can have thousands of calls.
     """
-    tasks = [task for nursery in nurseries for task in nursery.child_tasks]
+    tasks = [*nursery.child_tasks for nursery in nurseries]
     leaves = Counter(task.name for task in tasks if not task.child_nurseries)
     rows = [(task.name, task.child_nurseries) for task in tasks if task.child_nurseries]
     rows += [(name if count == 1 else f"{name} ({count} tasks)", []) for name, count in leaves.items()]

@@ -4,5 +4,5 @@
 def leaves(error: BaseException) -> list[BaseException]:
     """Return the exceptions in a group and its subgroups, in order, or ``[error]`` if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
-        return [leaf for inner in error.exceptions for leaf in leaves(inner)]
+        return [*leaves(inner) for inner in error.exceptions]
     return [error]

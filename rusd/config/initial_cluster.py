@@ -107,7 +107,7 @@ def listed_members(config: Config) -> Mapping[str, tuple[Url, ...]]:
 
 def check_unique(members: Mapping[str, Sequence[Url]]) -> None:
     """Raise a :class:`UsageError` if a URL is listed twice."""
-    listed = [url for urls in members.values() for url in urls]
+    listed = [*urls for urls in members.values()]
     if len(set(listed)) != len(listed):
         raise failed_start(f"initial cluster {format_initial_cluster(members)} has duplicate url")
 

@@ -240,7 +240,7 @@ def _check_cluster(config: Config) -> None:
         members = parse_initial_cluster(config.initial_cluster)
     except ValueError:
         return  # only a new member needs this setting, and it reports the error later
-    listed = [url for urls in members.values() for url in urls]
+    listed = [*urls for urls in members.values()]
     if len(members) < 2 and config.initial_cluster_state == "new" and not config.uses_discovery:
         return
     peer_urls = (*config.listen_peer_urls, *config.initial_advertise_peer_urls, *listed)

@@ -140,6 +140,6 @@ def _versions_in(entry: Entry) -> Iterator[tuple[bytes, int, bytes | None]]:
     elif found := entry.found:
         pairs = found.kvs
     elif response and entry.call == "KV/Txn":
-        pairs = [pair for each in response.responses for pair in each.response_range.kvs]
+        pairs = [*each.response_range.kvs for each in response.responses]
     for pair in pairs:
         yield pair.key, pair.mod_revision, pair.value

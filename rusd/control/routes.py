@@ -139,7 +139,7 @@ class Routes:
                 return self._calls()
             case "GET", "/unmet":
                 everywhere = (self, *self._members)
-                return json_response([text for routes in everywhere for text in routes._unmet()])
+                return json_response([*routes._unmet() for routes in everywhere])
             case "GET", "/timeline" | "/timeline.txt" | "/timeline.html" | "/objects.txt":
                 return await self._timeline(path, request.query)
             case "POST", _ if path.startswith("/page/") and path in self._page.queries:

@@ -104,7 +104,7 @@ def names_of(address: str, folder: str = "/etc", port: int = _PORT) -> Sequence[
 
 def _sources(folder: str) -> Sequence[str]:
     """Return the lookup sources ("files", "dns") in the order given by ``nsswitch.conf``."""
-    listed = [word for line in _lines(folder, "nsswitch.conf") if line[0] == "hosts:" for word in line]
+    listed = [*line for line in _lines(folder, "nsswitch.conf") if line[0] == "hosts:"]
     # Other sources, such as systemd's "resolve", usually end up querying the same DNS servers.
     has_others = any(word.isalnum() and word not in ("files", "dns") for word in listed)
     known = [word for word in listed if word in ("files", "dns")]
@@ -177,7 +177,7 @@ def _query(server: tuple[str, int], name: str, kind: str, settings: DnsSettings)
     ):
         raise OSError("lame referral")
     wanted = question.question[0].rdclass, question.question[0].rdtype
-    return [record for each in response.answer if (each.rdclass, each.rdtype) == wanted for record in each]
+    return [*each for each in response.answer if (each.rdclass, each.rdtype) == wanted]
 
 
 def _query_over_udp(server: tuple[str, int], question: Any, timeout: float) -> Any:

@@ -54,7 +54,7 @@ def read_settings(
     """
     notices: list[Notice] = []
     given = _read_flags(words, notices, for_etcd=for_etcd)
-    urls = [url for name, value in given.items() if fnmatchcase(name, "listen-*-urls") for url in value]
+    urls = [*value for name, value in given.items() if fnmatchcase(name, "listen-*-urls")]
     has_tls = tls or any(url.is_tls for url in urls)
     fields = {name.replace("-", "_"): value for name, value in given.items()}
     if not has_tls and (name := find_unapplied_tls(fields, tls=tls)):

@@ -182,9 +182,7 @@ class Servers:
         if self._is_idle():
             self._stopped.collect_while_idle()
         else:
-            self._stopped.collect_beside(
-                [member for each in self._servers.values() for member in each.members()]
-            )
+            self._stopped.collect_beside([*each.members() for each in self._servers.values()])
 
 
 async def serve_on_demand(

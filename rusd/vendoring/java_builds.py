@@ -158,7 +158,7 @@ def _parse(path: Path) -> Element | None:
 
 
 def _find(elements: Iterable[Element], path: str) -> list[Element]:
-    return [found for element in elements for found in element.findall(path)]
+    return [*element.findall(path) for element in elements]
 
 
 def _properties(parts: list[Element]) -> dict[str, str]:
@@ -191,8 +191,8 @@ def _gradle(folder: Path) -> Build:
         folders.append(parent)
         if any(parent.glob("settings.gradle*")):
             break
-    paths = [path for each in folders for path in sorted([*each.glob("*.gradle"), *each.glob("*.kts")])]
-    paths += [path for pattern in _SHARED_SCRIPTS for path in sorted(folders[-1].glob(pattern))]
+    paths = [*sorted([*each.glob("*.gradle"), *each.glob("*.kts")]) for each in folders]
+    paths += [*sorted(folders[-1].glob(pattern)) for pattern in _SHARED_SCRIPTS]
     scripts = [_without_comments(read_text(path)) for path in paths]
     files = [each / name for each in folders for name in ("gradle.properties", "gradle/libs.versions.toml")]
     settings = re.sub(r"(?m)^\s*#.*", "", "\n".join(map(read_text, files)))

@@ -21,7 +21,7 @@ def bundle(package: str) -> str:
     """Return the page in ``package`` as one HTML file, which still contains :data:`RECORDING`."""
     shared, own = files(__name__), files(package)
     folders = [folder for folder in (shared / "vendor", own / "vendor", shared, own) if folder.is_dir()]
-    found = [file for folder in folders for file in folder.iterdir()]
+    found = [*folder.iterdir() for folder in folders]
     modules = {f"viewer/{file.name}": _as_module(file) for file in found if file.name.endswith(".js")}
     style = "".join(_read(file) for file in found if file.name.endswith(".css"))
     font = b64encode((shared / _FONT).read_bytes()).decode()

@@ -126,7 +126,7 @@ def import_database(machine: StateMachine, backend: Backend, *, bump_revision: i
     A key whose lease is missing loses that lease's id.  See :meth:`StateMachine.stray_key` for the reason.
     """
     load(machine, backend, bump_revision=bump_revision)
-    keys = [key for each in machine.leases.missing.values() for key in each]
+    keys = [*each for each in machine.leases.missing.values()]
     if not keys:
         return []
     strays = {(record.key, record.mod_revision) for record in map(machine.store.get, keys) if record}

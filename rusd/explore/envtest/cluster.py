@@ -85,7 +85,7 @@ def _changed_after_status(writes: Iterable[KubeStep]) -> list[Object]:
             since[write.kind] = []
         elif write.kind in since and (write.verb is Verb.CREATE or "spec" in write.signature.sections):
             since[write.kind] += [] if write.writer is Writer.TEST else [write.content]
-    return [content for contents in since.values() for content in contents]
+    return [*contents for contents in since.values()]
 
 
 def _first_extra(found: Sequence[Object], usual: Sequence[Object]) -> Object | None:

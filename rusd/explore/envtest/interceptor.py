@@ -89,7 +89,7 @@ class WriteInterceptor:
 
     def _take_reads(self) -> set[str]:
         """Return the resources that were read since the last call."""
-        reads = [keys for call in self._faults.calls if not call.access.writes for keys in call.access.reads]
+        reads = [*call.access.reads for call in self._faults.calls if not call.access.writes]
         self._faults.forget_calls()
         return {resource_of(keys.key.decode(errors="replace")) for keys in reads} - IGNORED
 

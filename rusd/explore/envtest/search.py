@@ -434,7 +434,7 @@ def _set_aside_unread(suite: SuiteUnderTest) -> str:
 
 def _why_no_test(suites: Sequence[SuiteUnderTest], replay: Replay | None) -> ExploreError:
     """Return an error explaining why no test is usable.  A usable test passes and writes a cached object."""
-    fault_free, failing = suites[0].fault_free, [test for each in suites for test in each.failing]
+    fault_free, failing = suites[0].fault_free, [*each.failing for each in suites]
     if any(each.tests for each in suites):
         return ExploreError(f"no controller watches the objects that the tests write. {START_A_MANAGER}")
     for suite in (each for each in suites if each.unreadable):

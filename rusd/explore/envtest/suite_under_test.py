@@ -59,7 +59,7 @@ class SuiteUnderTest:
         """The tests with undecodable writes, which make every write's author uncertain."""
         left_out = [*self.failing, *self.unreadable]
         self.tests = {name: test for name, test in wanted.items() if test.inputs and test not in left_out}
-        self.writes = [step for test in self.tests.values() for step in test.writes()]
+        self.writes = [*test.writes() for test in self.tests.values()]
         self.kinds = {step.resource: step.kind for step in self.writes}
         self.cached = [resource for resource in self.kinds if resource in fault_free.watched]
         self._made = {

@@ -177,7 +177,7 @@ class Control:
         # for each slow fault, and three rounds of the periodic work.  If it is too short, another follows.
         long_wait = PROLONGED_OUTAGE if plan.lasts_minutes else CONFIRMATION
         slow_faults = sum(each.is_costly for each in plan.deviations)
-        activities = [each for state in self._steady_states.values() for each in state.activities]
+        activities = [*state.activities for state in self._steady_states.values()]
         longest_pause = max((each.pause for each in activities if each.is_frequent), default=0)
         seconds = max(self.long_seconds, (long_wait + 1 + slow_faults) * self._patience + 3 * longest_pause)
         if self.seconds < seconds and not self._ends_early:

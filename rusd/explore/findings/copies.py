@@ -30,7 +30,7 @@ class Copies:
                 groups[*words[:1], *shape][name] = words
         self._groups: dict[str, tuple[str, re.Pattern[str]]] = {}  # (first copy, all copies' names)
         for group in (each for each in groups.values() if len(each) > 1):
-            own = [word for words in zip(*group.values(), strict=True) if len({*words}) > 1 for word in words]
+            own = [*words for words in zip(*group.values(), strict=True) if len({*words}) > 1]
             names = "|".join(map(re.escape, (*group, *own)))
             self._groups |= dict.fromkeys(group, (min(group), re.compile(rf"(?<![^\W_])({names})(?![^\W_])")))
 

@@ -62,7 +62,7 @@ class FailedTests:
 
     def __iter__(self) -> Iterator[Listing]:
         """Yield the listings.  Those with a known mistake come first, because they matter most."""
-        listings = [each for ways in self._tests.values() for each in ways.values()]
+        listings = [*ways.values() for ways in self._tests.values()]
         return iter(sorted(listings, key=lambda each: (not each.hints, each.test)))
 
     @property

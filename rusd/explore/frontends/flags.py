@@ -98,7 +98,7 @@ def _complete(flags: argparse.Namespace) -> None:
     except ValueError as error:  # It names explore()'s arguments, of which `time` has another name here.
         raise ValueError(f"--{error}".replace("--time ", "--duration ")) from None
     for name in ("allow", "strict"):
-        setattr(flags, name, [rule for names in getattr(flags, name) for rule in choose_rules(name, names)])
+        setattr(flags, name, [*choose_rules(name, names) for names in getattr(flags, name)])
     flags.jobs = _jobs(flags.jobs, has_port=bool(flags.port))
     if flags.etcd_binary:
         _check_etcd_binary(flags)

@@ -97,7 +97,7 @@ def _streaks(history: History) -> list[_Streak]:
         elif _has_succeeded(record):
             for resource in [each for each in of_call if _is_resolved(each, record)]:
                 del of_call[resource]
-    return [streak for of_call in streaks.values() for streak in of_call.values()]
+    return [*of_call.values() for of_call in streaks.values()]
 
 
 def _is_resolved(resource: Hashable, success: Call | Event) -> bool:

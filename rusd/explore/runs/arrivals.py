@@ -145,7 +145,7 @@ class Arrivals:
         # An actor may have failed before the others had time to make a call.
         if failed and has_failed:
             whose = "; ".join(f"{client.name} failed: {ending.summary}" for client, ending in failed)
-            output = [line for client, _ in failed for line in _output(client)]
+            output = [*_output(client) for client, _ in failed]
             raise ProgramError(f"no actor made a call, and {whose}", output)
         keys = f" for a key with the prefix {prefix!r}" if prefix else ""
         have_connected = all(client.has_opened_connection for client in self._clients)

@@ -57,11 +57,7 @@ class Script:
             for steady_state in self.steady_states.values()
             for each in steady_state.of("read", "write")
         ]
-        pauses += [
-            each
-            for steady_state in self.steady_states.values()
-            for each in steady_state.renewal_periods.values()
-        ]
+        pauses += [*steady_state.renewal_periods.values() for steady_state in self.steady_states.values()]
         return max((seconds for seconds in pauses if seconds <= self.limits.fault), default=0.0)
 
 

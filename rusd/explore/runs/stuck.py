@@ -41,7 +41,7 @@ def _leases_with_renewals(steps: Steps) -> set[int]:
 async def record_wait(steps: Steps, client: Client, source: str) -> None:
     """Record what a stuck actor is waiting for.  ``source`` is the source line where it is blocked."""
     accesses = [offer.held.call.access for offer in client.offers]
-    polled = [keys for access in accesses for keys in access.reads]
+    polled = [*access.reads for access in accesses]
     wanted = [*client.queues, *(keys for access in accesses for keys in access.writes)]
     found = list(await steps.ledger.read([*client.awaited, *polled, *wanted]))
     now, is_polling = trio.current_time(), bool(accesses)

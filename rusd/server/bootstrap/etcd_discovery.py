@@ -144,7 +144,7 @@ class _Registration:
 
 def _as_initial_cluster(members: Sequence[str]) -> str:
     try:
-        names = [name for member in members for name in parse_initial_cluster(member)]
+        names = [*parse_initial_cluster(member) for member in members]
     except ValueError as error:
         raise DiscoveryError("discovery: invalid peer URL", str(error)) from None
     for name in names:

@@ -366,7 +366,7 @@ def _refuse_if_started(own: int, responses: Sequence[_MembersResponse]) -> None:
     had acknowledged.  A member that was added but never started is fine.  It has no client URLs yet, because
     members publish those at startup.
     """
-    members = [member for response in responses for member in response.members]
+    members = [*response.members for response in responses]
     if any(member.id == own and member.client_urls for member in members):
         raise failed_start(lost_data(own))
 

@@ -381,7 +381,7 @@ def servers_in(line: str) -> list[str]:
         if found := phrase.expression.fullmatch(line):
             slots = [word for word in phrase.pattern.split() if word in _PLACEHOLDERS]
             filled = zip(slots, found.groups(), strict=True)
-            return [name for slot, words in filled if slot in _SERVER_PLACEHOLDERS for name in words.split()]
+            return [*words.split() for slot, words in filled if slot in _SERVER_PLACEHOLDERS]
     return []
 
 

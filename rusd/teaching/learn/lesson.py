@@ -98,7 +98,7 @@ class Lesson:
     @property
     def first_commands(self) -> Sequence[str]:
         """The commands up to the point where the rule matters."""
-        lines = [line for paragraph in self.beginning if paragraph.is_step for line in paragraph.lines]
+        lines = [*paragraph.lines for paragraph in self.beginning if paragraph.is_step]
         return [line for line in lines if not line.startswith(f"{EXPECT} ")]
 
 
@@ -323,4 +323,4 @@ def find_mutant(name: str, own: Rule | None = None) -> type[Node]:
 
 def rule_names() -> list[str]:
     """Return all names that :func:`find_mutant` accepts."""
-    return [name for broken in all_mutants().values() for name in names_of(broken)]
+    return [*names_of(broken) for broken in all_mutants().values()]

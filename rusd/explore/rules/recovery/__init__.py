@@ -109,7 +109,7 @@ def missing_steady_states(
         service = RecoveryState(history, name, steady_states)
         if not service.faults:
             continue
-        concerns = [concern for check in _CHECKS for concern in check(service)]
+        concerns = [*check(service) for check in _CHECKS]
         unconfirmed = [each for each in concerns if isinstance(each, UnconfirmedFailure)]
         assert all(each.since >= service.over_at for each in unconfirmed)
         assert all(each.failure.claims for each in unconfirmed)  # a control run must be able to refute them

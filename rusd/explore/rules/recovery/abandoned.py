@@ -48,7 +48,7 @@ def _failed_calls(service: RecoveryState) -> Iterator[tuple[int, Call]]:
 def _unread(service: RecoveryState, failed: Call, index: int) -> list[KeyRange]:
     """Return the keys from a failed read that the service still has no information about."""
     steady_state = service.steady_state
-    known = [keys for call in _later_calls(service, index) for keys in call.call.access.reads]
+    known = [*call.call.access.reads for call in _later_calls(service, index)]
     changed = {
         KeyRange(each.key) for each in changes_since(service.history, index) if each.actor == service.name
     }

@@ -127,6 +127,6 @@ def _is_standby(service: RecoveryState, lost: Sequence[Activity]) -> bool:
     """
     if len(lost) > 1:
         return False
-    keys_of_peers = [key for peer in service.peers for key in peer.holding.keys]
+    keys_of_peers = [*peer.holding.keys for peer in service.peers]
     rivals = [key for key in keys_of_peers if pattern(key) == pattern(lost[0].keys.key)]
     return any(KeyRange(key) in service.holding.awaits for key in rivals)
