@@ -25,29 +25,24 @@ Shared with ``rusd lab``, ``rusd chaos`` and the benchmarks:
 * :mod:`~rusd.testing.network`: TCP proxies between such processes
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING  # noqa: TID251
-
 from rusd.base.lazy import visible_names
 from rusd.testing.patched_python import real_files
 from rusd.version import platform_problem
-
-if TYPE_CHECKING:
-    from rusd.control.calls import InconclusiveError, SeenCall
-    from rusd.control.data import Checkpoint
-    from rusd.control.leases import Lease
-    from rusd.control.timeline import Timeline
-    from rusd.control.watches import Watch
-    from rusd.environment.memory import MemoryDisk
-    from rusd.environment.memory_network import MemoryTransport
-    from rusd.testing.clock import ManualClock, TrioClock
-    from rusd.testing.cluster import Cluster
-    from rusd.testing.etcd import Etcd
-    from rusd.testing.fault_disk import FaultDisk
-    from rusd.testing.handles import Address, Delay, Failure, Held, Outage
-    from rusd.testing.kit import ApplyGate, ListSink, local_config, make_environment
-    from rusd.testing.member import Member
-    from rusd.testing.threads import InlineThreads
+lazy from rusd.control.calls import InconclusiveError, SeenCall
+lazy from rusd.control.data import Checkpoint
+lazy from rusd.control.leases import Lease
+lazy from rusd.control.timeline import Timeline
+lazy from rusd.control.watches import Watch
+lazy from rusd.environment.memory import MemoryDisk
+lazy from rusd.environment.memory_network import MemoryTransport
+lazy from rusd.testing.clock import ManualClock, TrioClock
+lazy from rusd.testing.cluster import Cluster
+lazy from rusd.testing.etcd import Etcd
+lazy from rusd.testing.fault_disk import FaultDisk
+lazy from rusd.testing.handles import Address, Delay, Failure, Held, Outage
+lazy from rusd.testing.kit import ApplyGate, ListSink, local_config, make_environment
+lazy from rusd.testing.member import Member
+lazy from rusd.testing.threads import InlineThreads
 
 __all__ = [
     "Address",
@@ -76,43 +71,18 @@ __all__ = [
     "make_environment",
 ]
 
-# The keyword `lazy` is not enough for these names, because their import must pause pyfakefs, and must explain
-# that rusd doesn't run on Windows.
-_MODULES = {
-    "Address": "rusd.testing.handles",
-    "ApplyGate": "rusd.testing.kit",
-    "Checkpoint": "rusd.control.data",
-    "Cluster": "rusd.testing.cluster",
-    "Delay": "rusd.testing.handles",
-    "Failure": "rusd.testing.handles",
-    "Etcd": "rusd.testing.etcd",
-    "FaultDisk": "rusd.testing.fault_disk",
-    "Held": "rusd.testing.handles",
-    "InconclusiveError": "rusd.control.calls",
-    "InlineThreads": "rusd.testing.threads",
-    "Lease": "rusd.control.leases",
-    "ListSink": "rusd.testing.kit",
-    "ManualClock": "rusd.testing.clock",
-    "Member": "rusd.testing.member",
-    "MemoryDisk": "rusd.environment.memory",
-    "MemoryTransport": "rusd.environment.memory_network",
-    "Outage": "rusd.testing.handles",
-    "SeenCall": "rusd.control.calls",
-    "Timeline": "rusd.control.timeline",
-    "TrioClock": "rusd.testing.clock",
-    "Watch": "rusd.control.watches",
-    "local_config": "rusd.testing.kit",
-    "make_environment": "rusd.testing.kit",
-}
+# The keyword `lazy` is not enough, because these imports must pause pyfakefs, and must explain that rusd
+# doesn't run on Windows.  Removing the names sends their first use to __getattr__.
+_UNRESOLVED = {name: globals().pop(name) for name in __all__}
 
 
 def __getattr__(name: str) -> object:
-    if name not in _MODULES:
+    if name not in _UNRESOLVED:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if problem := platform_problem():
         raise ImportError(problem)
     with real_files():
-        value = globals()[name] = getattr(import_module(_MODULES[name]), name)
+        value = globals()[name] = _UNRESOLVED[name].resolve()
     return value
 
 
