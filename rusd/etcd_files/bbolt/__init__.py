@@ -15,7 +15,7 @@ interprets etcd's buckets.
 """
 
 from rusd.etcd_files.bbolt.pages import PAGE_BYTES, DatabaseError
-from rusd.etcd_files.bbolt.reader import Bucket, Database
-from rusd.etcd_files.bbolt.writer import BucketWriter, Writer
+from rusd.etcd_files.bbolt.reader import Database
+from rusd.etcd_files.bbolt.writer import Writer
 
-__all__ = ["PAGE_BYTES", "Bucket", "BucketWriter", "Database", "DatabaseError", "Writer"]
+__all__ = ["PAGE_BYTES", "Database", "DatabaseError", "Writer"]

@@ -19,11 +19,9 @@ context        settings and callbacks shared by these modules
 Peers with ``https`` URLs are reached over TLS (:mod:`rusd.rpc.net.tls`).
 """
 
-from rusd.member.peers.address import address_of
 from rusd.member.peers.context import peer_limits
 from rusd.member.peers.identity import DataLoss, Identity
 from rusd.member.peers.pacing import Timing
-from rusd.member.peers.service import PeerHandler
 from rusd.member.peers.transport import PeerTransport
 from rusd.member.replica.peers import PeerError
 
@@ -34,10 +32,8 @@ __all__ = [
     "DataLoss",
     "Identity",
     "PeerError",
-    "PeerHandler",
     "PeerTransport",
     "Timing",
-    "address_of",
     "fetch_downgrade_enabled",
     "fetch_members",
     "fetch_removed",

@@ -99,9 +99,9 @@ from rusd.member.replica.errors import (
     TransferTimeoutError,
 )
 from rusd.member.replica.forwarding import Forward
-from rusd.member.replica.future import Callback, Future
+from rusd.member.replica.future import Callback
 from rusd.member.replica.machine import Machine
-from rusd.member.replica.peers import Inbox, PeerError, Peers
+from rusd.member.replica.peers import PeerError
 from rusd.member.replica.replica import Replica
 from rusd.member.replica.snapshotter import Snapshotter
 from rusd.member.replica.transfers import SnapshotTransfers
@@ -115,9 +115,7 @@ __all__ = [
     "ConnectionLostError",
     "Core",
     "Forward",
-    "Future",
     "HandingOverError",
-    "Inbox",
     "LeaderChangedError",
     "LeaderFailedError",
     "LeaderlessError",
@@ -125,7 +123,6 @@ __all__ = [
     "NoLeaderError",
     "NotLeaderError",
     "PeerError",
-    "Peers",
     "Replica",
     "ReplicaError",
     "RequestTimeoutError",

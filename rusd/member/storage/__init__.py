@@ -18,7 +18,7 @@ batch replaces conflicting entries.  :mod:`rusd.member.replica.write_loop` decid
 """
 
 from rusd.member.storage import wal
-from rusd.member.storage.datadir import DataDir, StoredMember
+from rusd.member.storage.datadir import DataDir
 from rusd.member.storage.errors import (
     CorruptionError,
     DataDirLockedError,
@@ -45,7 +45,6 @@ __all__ = [
     "SnapshotReader",
     "SnapshotWriter",
     "StorageError",
-    "StoredMember",
     "Wal",
     "WalFailedError",
     "wal",

@@ -29,7 +29,6 @@ from rusd.rpc.grpc.call import (
     AnswerParts,
     Call,
     EndOfRequests,
-    Feed,
     LongAnswer,
     PendingAnswer,
     Requests,
@@ -40,7 +39,7 @@ from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.grpc.metadata import Metadata
 from rusd.rpc.grpc.registry import HandlerKind, Method, Registry
 from rusd.rpc.grpc.request_checks import CallFilter
-from rusd.rpc.grpc.server_call import ServerCall, SlowCalls
+from rusd.rpc.grpc.server_call import SlowCalls
 from rusd.rpc.grpc.status import Code, StatusError
 
 __all__ = [
@@ -52,7 +51,6 @@ __all__ = [
     "Deadline",
     "Deadlines",
     "EndOfRequests",
-    "Feed",
     "HandlerKind",
     "LongAnswer",
     "Metadata",
@@ -61,7 +59,6 @@ __all__ = [
     "Registry",
     "Requests",
     "Responses",
-    "ServerCall",
     "Shortcut",
     "SlowCalls",
     "StatusError",

@@ -22,7 +22,7 @@ the peer has acknowledged them.
 """
 
 from rusd.rpc.http2.connection import Connection
-from rusd.rpc.http2.errors import ErrorCode, Http2Error, NoNewStreamsError, StreamStateError
+from rusd.rpc.http2.errors import ErrorCode, NoNewStreamsError, StreamStateError
 from rusd.rpc.http2.events import Events, Role
 from rusd.rpc.http2.floods import FloodLimits
 from rusd.rpc.http2.frames import PREFACE
@@ -36,7 +36,6 @@ __all__ = [
     "ErrorCode",
     "Events",
     "FloodLimits",
-    "Http2Error",
     "NoNewStreamsError",
     "Role",
     "Sender",

@@ -44,7 +44,7 @@ from rusd.store.mvcc.ranges import RangeResult, evaluate, evaluate_steps
 from rusd.store.mvcc.record import Record
 from rusd.store.mvcc.requests import RangeRequest
 from rusd.store.mvcc.snapshot import Dump, Loader
-from rusd.store.mvcc.store import Pin, Store
+from rusd.store.mvcc.store import Store
 from rusd.store.mvcc.transaction import Changes, WriteTransaction
 
 __all__ = [
@@ -59,7 +59,6 @@ __all__ = [
     "KeyNotFoundError",
     "Loader",
     "MvccError",
-    "Pin",
     "PutResult",
     "RangeRequest",
     "RangeResult",

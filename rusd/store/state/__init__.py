@@ -24,7 +24,7 @@ from rusd.store.state.errors import (
 )
 from rusd.store.state.machine import AlarmResult, GrantResult, Observer, StateMachine, may_put
 from rusd.store.state.members import Member, Members, cluster_id, member_id
-from rusd.store.state.proposal import Proposal, RequestKind
+from rusd.store.state.proposal import RequestKind
 
 __all__ = [
     "CORRUPT",
@@ -45,7 +45,6 @@ __all__ = [
     "NoSpaceError",
     "Observer",
     "PeerUrlExistsError",
-    "Proposal",
     "RequestKind",
     "StateMachine",
     "TooManyLearnersError",

@@ -108,17 +108,12 @@ If the store had been compacted at revision 200 during step 3, the watcher would
 4, and the client would receive a ``canceled`` response with ``compact_revision = 200``.
 """
 
-from rusd.store.watch.encoding import Message
-from rusd.store.watch.history import History, Record
-from rusd.store.watch.hub import DEFAULT_MAX_RESPONSE_BYTES, WatchHub
-from rusd.store.watch.stream import NO_WATCH_ID, WatchStream
+from rusd.store.watch.history import History
+from rusd.store.watch.hub import WatchHub
+from rusd.store.watch.stream import WatchStream
 
 __all__ = [
-    "DEFAULT_MAX_RESPONSE_BYTES",
-    "NO_WATCH_ID",
     "History",
-    "Message",
-    "Record",
     "WatchHub",
     "WatchStream",
 ]
