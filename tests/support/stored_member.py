@@ -2,8 +2,15 @@
 
 from contextlib import closing, contextmanager
 
+from rusd.base.steps import ENDLESS, finish
 from rusd.environment import RealDisk
 from rusd.member.storage import DataDir
+from rusd.server.bootstrap.opening import open_steps
+
+
+def open_member(config, environment, machine, log):
+    """Open or create a member as a starting server does, but in one step."""
+    return finish(open_steps(config, environment, machine, log, None, budget=ENDLESS))
 
 
 @contextmanager

@@ -11,7 +11,8 @@ def apply_delete(transaction, request):
 
 def apply_txn(transaction, request, lease_exists):
     if operations.is_short(request):
-        return operations.apply_short_txn(transaction, request, lease_exists)
+        succeeded = operations.keys_compare(transaction.get, request)
+        return operations.apply_short_branch(transaction, request, succeeded, lease_exists)
     return finish(operations.txn_steps(transaction, request, lease_exists, ENDLESS))
 
 

@@ -15,7 +15,7 @@ import attrs
 from google.protobuf.message import DecodeError
 
 from etcdpb import rusd_pb2
-from rusd.base.steps import ENDLESS, Steps, TimeBudget, finish
+from rusd.base.steps import Steps, TimeBudget
 from rusd.base.tasks.long_work import LongWork
 from rusd.base.tasks.timeouts import rest
 from rusd.base.values import frozen
@@ -104,7 +104,7 @@ async def open_when_unlocked(
     log: Logger,
     new_member: NewMember | None,
 ) -> LocalMember:
-    """Like :func:`open_member`, but let other tasks run, and wait until no other process uses the directory.
+    """Run :func:`open_steps` while other tasks run, and wait until no other process uses the directory.
 
     For example, a server that is shutting down holds the directory until its clients' calls have finished.
     """
@@ -114,7 +114,7 @@ async def open_when_unlocked(
     work, budget = LongWork(environment.after_slice, machine.sizes), TimeBudget(0, machine.sizes)
     while True:
         try:
-            steps = _open_steps(config, environment, machine, log, new_member, budget=budget)
+            steps = open_steps(config, environment, machine, log, new_member, budget=budget)
             return await work.run(_spaced(steps) if environment.shares_process else steps, budget)
         except DataDirLockedError as error:
             waited = clock.monotonic() - start
@@ -136,22 +136,7 @@ def _spaced(steps: Steps[LocalMember]) -> Steps[LocalMember]:
                 yield
 
 
-def open_member(
-    config: Config,
-    environment: Environment,
-    machine: StateMachine,
-    log: Logger,
-    new_member: NewMember | None = None,
-) -> LocalMember:
-    """Open the member in the configured data directory, creating it first if necessary.
-
-    It is created from ``new_member``, or by default as an initial member of the cluster in ``config``.
-    Raises :class:`~rusd.member.storage.StorageError`, :class:`~rusd.config.UsageError` and :class:`OSError`.
-    """
-    return finish(_open_steps(config, environment, machine, log, new_member, budget=ENDLESS))
-
-
-def _open_steps(
+def open_steps(
     config: Config,
     environment: Environment,
     machine: StateMachine,
@@ -160,6 +145,11 @@ def _open_steps(
     *,
     budget: TimeBudget,
 ) -> Steps[LocalMember]:
+    """Open the member in the configured data directory, creating it first if necessary.
+
+    It is created from ``new_member``, or by default as an initial member of the cluster in ``config``.
+    Raises :class:`~rusd.member.storage.StorageError`, :class:`~rusd.config.UsageError` and :class:`OSError`.
+    """
     disk, converted = environment.disk, None
     if _has_etcd_files(config, disk):
         conversion = Conversion(disk, _directory(config), config.wal_dir, log)

@@ -136,13 +136,6 @@ def apply_put(transaction: WriteTransaction, request: PutRequest, lease_exists: 
     return PutResult(record.mod_revision, record, previous if request.prev_kv else None)
 
 
-def apply_short_txn(
-    transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists
-) -> TxnResult:
-    """Apply a short Txn (see :func:`is_short`).  Raises the same errors as :func:`txn_steps`."""
-    return apply_short_branch(transaction, request, keys_compare(transaction.get, request), lease_exists)
-
-
 def keys_compare(get: Callable[[bytes], Record | None], request: TxnRequest) -> bool:
     """Return whether all comparisons in a short Txn (see :func:`is_short`) hold.  ``get`` reads a key."""
     for compare in request.compare:  # noqa: SIM110  a generator takes ten times as long

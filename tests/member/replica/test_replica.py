@@ -23,7 +23,6 @@ from rusd.member.replica import (
     SyncPolicy,
     WalFailedError,
 )
-from rusd.server.bootstrap.opening import open_member
 from rusd.store.lease import LeaseNotFoundError
 from rusd.store.state import RequestKind, StateMachine
 from rusd.testing import (
@@ -36,6 +35,7 @@ from rusd.testing import (
     make_environment,
 )
 from tests.support.disks import SmallDisk
+from tests.support.stored_member import open_member
 from tests.support.waiting import until
 
 NEVER = 120.0

@@ -20,13 +20,14 @@ from rusd.environment import Disk, RealDisk
 from rusd.environment.memory import MemoryDisk, disk_error
 from rusd.etcd_files.log import read_log
 from rusd.member.storage import FormatError, MissingLogError
-from rusd.server.bootstrap.opening import LocalMember, open_member
+from rusd.server.bootstrap.opening import LocalMember
 from rusd.store.state import StateMachine
 from rusd.store.state.snapshot import cut
 from rusd.testing import FaultDisk, local_config, make_environment
 from tests.etcd_files.directories import HASH_KV, everything_in, files_of, put_files
 from tests.support.access import log_in
 from tests.support.inprocess import running
+from tests.support.stored_member import open_member
 
 MEMBER = 0x8E9E05C52164694D
 KEPT = "/data/member/before-rusd"

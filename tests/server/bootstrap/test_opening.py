@@ -8,10 +8,11 @@ import trio
 
 from rusd.base.logs import make_logger
 from rusd.environment.memory import MemoryDisk, MemoryFile
-from rusd.server.bootstrap.opening import open_member, open_when_unlocked
+from rusd.server.bootstrap.opening import open_when_unlocked
 from rusd.store.state import StateMachine
 from rusd.testing import local_config, make_environment
 from tests.support.inprocess import running
+from tests.support.stored_member import open_member
 
 
 async def test_the_environment_is_notified_once_the_state_is_loaded() -> None:
