@@ -23,9 +23,9 @@ def closest(word: str, names: Iterable[str], cutoff: float = 0.7) -> str | None:
     return known[found[0]] if found else None
 
 
-def did_you_mean(word: object, names: Iterable[str], cutoff: float = 0.7) -> str:
+def did_you_mean(word: object, names: Iterable[str]) -> str:
     """Return an error message suffix, such as ". Did you mean kill?", or "" if no name is similar."""
-    name = closest(str(word), names, cutoff)
+    name = closest(str(word), names)
     return "" if name is None else f". Did you mean {name}?"
 
 

@@ -57,15 +57,14 @@ class CommandRoutes:
     Each function's signature defines the arguments that it accepts.
     """
 
-    def __init__(self, commands: Mapping[str, Command], pages: Sequence[str] = ()) -> None:
+    def __init__(self, commands: Mapping[str, Command]) -> None:
         self._commands = commands
-        self._pages = pages
 
     async def respond(self, request: HttpRequest, path: str) -> HttpResponse:
         """Run a command, or list the known paths."""
         if request.method == "POST" and path in self._commands:
             return await run_command(self._commands[path], request.body, _REFUSALS)
-        return _refusal(request, path, self._commands, self._pages)
+        return _refusal(request, path, self._commands, pages=())
 
 
 def _refusal(

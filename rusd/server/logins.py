@@ -47,7 +47,7 @@ class Logins:
                 self.tokens.drop_all()
             case RequestKind.USER_DELETE | RequestKind.USER_CHANGE_PASSWORD:
                 self.tokens.drop_user(cast("rpc_pb2.AuthUserDeleteRequest", request).name)
-        self._log_change(kind, request)
+        self._log_change(request)
 
     def password_changed(self, user: str) -> None:
         """Invalidate a user's tokens, for example because a snapshot from the leader changed the password."""
@@ -58,7 +58,7 @@ class Logins:
         if not self._machine.auth.enabled:
             self.tokens.drop_all()
 
-    def _log_change(self, kind: RequestKind, request: Message) -> None:
+    def _log_change(self, request: Message) -> None:
         """Log a change with the same message as etcd."""
         log = self._log
         match request:
