@@ -20,7 +20,7 @@ from typing import IO, Any, get_args
 import attrs
 
 from . import model
-from .model import Answer, Event, KeyValue, Request
+from .model import Answer, Event, KeyRequest, KeyValue, Request
 
 OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
 """The outcomes of an operation: executed; not executed; possibly executed, or executed later."""
@@ -114,6 +114,12 @@ class Operation:
     def _was_described_as_sent(self) -> bool:
         """Infer ``was_sent`` from the error message, for histories from rusd 0.4 and earlier."""
         return not self.error.startswith("not sent")
+
+    @property
+    def key_request(self) -> KeyRequest:
+        """The request, for a caller that knows it to be a request for keys."""
+        assert isinstance(self.request, KeyRequest)
+        return self.request
 
 
 @attrs.frozen

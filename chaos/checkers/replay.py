@@ -146,10 +146,10 @@ class _Replay:
         # The requests that can explain a change for which no client has a response.  A request without
         # permission (FORBIDDEN) must never take effect, so it explains nothing.
         unanswered = [one for one in on_keys if one.outcome == UNKNOWN and one.note != FORBIDDEN]
-        self._unanswered_deletes = [one for one in unanswered if deletes(_key_request(one))]
+        self._unanswered_deletes = [one for one in unanswered if deletes(one.key_request)]
         self._unanswered_puts: defaultdict[tuple[str, str], list[Operation]] = defaultdict(list)
         for one in unanswered:
-            for put in puts(_key_request(one)):
+            for put in puts(one.key_request):
                 self._unanswered_puts[put.key, put.value].append(one)
         self._lock_calls = _lock_calls(history)
 
@@ -238,7 +238,7 @@ class _Replay:
         self._add(text, [writer], at=self._log.known(revision), rule="completeness")
         if self._can_execute(writer):
             self._result.explained[revision] = writer
-            self._check_response(writer, self._model.run(as_txn(_key_request(writer)), revision))
+            self._check_response(writer, self._model.run(as_txn(writer.key_request), revision))
 
     def _check_reads(self, revision: int, readers: Iterable[Operation]) -> None:
         """Check the requests that changed nothing, according to their responses."""
@@ -290,14 +290,14 @@ class _Replay:
         """Return whether the model knows the state of every key that the operation uses."""
         if self._model.knows_all:
             return True
-        txn = as_txn(_key_request(one))
+        txn = as_txn(one.key_request)
         ranges = [(act.key, "" if isinstance(act, Put) else act.end) for act in txn.success + txn.failure]
         ranges += [(compare.key, "") for compare in txn.compares]
         return all(self._model.knows(key, end) for key, end in ranges)
 
     def _dry_run(self, one: Operation, revision: int) -> Step:
         """Return what the request would do at ``revision``, and leave the model as it was."""
-        step = self._model.run(as_txn(_key_request(one)), revision)
+        step = self._model.run(as_txn(one.key_request), revision)
         self._model.undo(step.events)
         return step
 
@@ -427,11 +427,6 @@ def _lock_calls(history: History) -> dict[tuple[str, str], list[Operation]]:
             case Unlock(key):
                 found[DELETE, key].append(one)
     return found
-
-
-def _key_request(one: Operation) -> KeyRequest:
-    assert isinstance(one.request, KeyRequest)
-    return one.request
 
 
 def _answer(one: Operation) -> Answer:

@@ -75,7 +75,7 @@ def _check_list(key: str, operations: Sequence[Operation]) -> list[Violation]:
     answered: defaultdict[str, list[tuple[float, int]]] = defaultdict(list)
     for one in operations:
         if one.note == "append" and _target(one) == key and _succeeded(one):
-            items = _items(next(iter(puts(_request(one)))).value)
+            items = _items(next(iter(puts(one.key_request))).value)
             assert one.returned is not None
             answered[items[0]].append((one.returned, len(items)))
     lengths = {first: _running_maximum(entries) for first, entries in answered.items()}
@@ -138,13 +138,8 @@ def _violation(one: Operation, text: str) -> Violation:
     return Violation("totals", f"operation {one.id}: {text}", one.returned, (one.id,))
 
 
-def _request(one: Operation) -> KeyRequest:
-    assert isinstance(one.request, KeyRequest)
-    return one.request
-
-
 def _target(one: Operation) -> str:
-    return next((put.key for put in puts(_request(one)) if isinstance(put, Put)), "")
+    return next((put.key for put in puts(one.key_request) if isinstance(put, Put)), "")
 
 
 def _succeeded(one: Operation) -> bool:

@@ -98,6 +98,11 @@ def format_duration(nanoseconds: int) -> str:
     return f"{sign}{seconds}s"
 
 
+def format_seconds(seconds: float) -> str:
+    """Like :func:`format_duration`, for a duration in seconds."""
+    return format_duration(round(seconds * NANOSECONDS_PER_SECOND))
+
+
 def _decimal(value: int, unit: int) -> str:
     """Format ``value / unit`` exactly, without trailing zeros.  ``unit`` is a power of ten."""
     whole, fraction = divmod(value, unit)

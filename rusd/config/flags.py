@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from rusd.base.durations import NANOSECONDS_PER_SECOND, format_duration, parse_duration
+from rusd.base.durations import NANOSECONDS_PER_SECOND, format_seconds, parse_duration
 from rusd.base.values import frozen
 from rusd.config.gates import format_gates, parse_bool, parse_gates
 from rusd.config.urls import Url, format_urls, parse_url, parse_urls
@@ -135,10 +135,6 @@ def _show_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def _show_seconds(value: float) -> str:
-    return format_duration(round(value * NANOSECONDS_PER_SECOND))
-
-
 STRING: Kind[str] = Kind("string", str, str)
 BOOL: Kind[bool] = Kind("bool", _boolean, _show_bool)
 INT: Kind[int] = Kind("int", _integer(-(1 << 63), (1 << 63) - 1), str)
@@ -146,7 +142,7 @@ INT64: Kind[int] = Kind("int64", _integer(-(1 << 63), (1 << 63) - 1), str)
 UINT: Kind[int] = Kind("uint", _integer(0, (1 << 64) - 1), str)
 UINT64: Kind[int] = Kind("uint64", _integer(0, (1 << 64) - 1), str)
 UINT32: Kind[int] = Kind("uint32", _uint32, str)
-DURATION: Kind[float] = Kind("time.Duration", _seconds, _show_seconds)
+DURATION: Kind[float] = Kind("time.Duration", _seconds, format_seconds)
 STRINGS: Kind[tuple[str, ...]] = Kind("[]string", _strings, ",".join)
 UNIQUE_STRINGS: Kind[tuple[str, ...]] = Kind("[]string", _unique_strings, ",".join)
 URLS: Kind[tuple[Url, ...]] = Kind("string", parse_urls, format_urls)

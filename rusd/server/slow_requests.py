@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
 from rusd.api.services.errors import from_state
-from rusd.base.durations import NANOSECONDS_PER_SECOND, format_duration
+from rusd.base.durations import format_seconds
 from rusd.rpc.grpc.server_call import SlowCalls, TimedCall
 from rusd.store.lease.errors import LeaseNotFoundError
 from rusd.store.mvcc.errors import CompactedError
@@ -53,9 +53,9 @@ def log_applied(
     }
     if error is not None:
         fields["error"] = error_text(error)
-    took = _duration(seconds)
+    took = format_seconds(seconds)
     if seconds > limit:
-        log.warn(SLOW_APPLY, took=took, expected_duration=_duration(limit), prefix="", **fields)
+        log.warn(SLOW_APPLY, took=took, expected_duration=format_seconds(limit), prefix="", **fields)
     if not is_success(error):
         log.warn("failed to apply request", took=took, **fields)
 
@@ -94,8 +94,8 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
         if prefix:
             log.warn(
                 SLOW_APPLY,
-                took=_duration(seconds),
-                expected_duration=_duration(read_limit),
+                took=format_seconds(seconds),
+                expected_duration=format_seconds(read_limit),
                 prefix=prefix,
                 request=content,
                 response="" if call.failure else f"{_count_of_range(found)}size:{size}",
@@ -109,7 +109,7 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
         start = datetime.fromtimestamp(clock.time() - seconds, UTC)
         fields = {
             "start time": f"{start:%Y-%m-%dT%H:%M:%S.%fZ}",
-            "time spent": _duration(seconds),
+            "time spent": format_seconds(seconds),
             "remote": call.peer,
             "response type": call.path,
             "request count": request_count,
@@ -208,7 +208,3 @@ def _text(field: FieldDescriptor, value: Any) -> str:
         # most four bytes.
         value = value[: 4 * MAX_CHARACTERS].decode(errors="backslashreplace")
     return json.dumps(value, ensure_ascii=False)
-
-
-def _duration(seconds: float) -> str:
-    return format_duration(round(seconds * NANOSECONDS_PER_SECOND))
