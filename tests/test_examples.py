@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -40,6 +41,22 @@ OUTPUTS = {
 }
 """What each recipe prints, as regular expressions."""
 
+STOPS = pytest.mark.parametrize("stop", ["terminate", "kill"])
+
+OBSTACLES = b"elections/report-writer/0", b"locks/stock/0", b"queue/jobs/0", b"queue/claims/0"
+"""Keys without a lease: a leader, a lock's holder and a worker that never finish."""
+
+ENDLESS = {
+    "leader_election": "await recipe.main(host, port)",
+    "fenced_lock": "await recipe.main(host, port)",
+    "work_queue": "await recipe.work(host, port, 'ann')",
+    "rate_limit": (
+        "async with recipe.purerpc.insecure_channel(host, port) as channel:\n"
+        "    while True: await recipe.allow(channel, 'ann')"
+    ),
+}
+"""For each recipe that doesn't reconnect, code that keeps it busy while :data:`OBSTACLES` exist."""
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
@@ -61,7 +78,8 @@ def test_the_recipe_does_what_it_promises(name: str, server: Server) -> None:
 
 
 @pytest.mark.full
-def test_a_followed_configuration_survives_a_crash_of_the_server(tmp_path: Path) -> None:
+@STOPS
+def test_a_followed_configuration_survives_a_restart_of_the_server(stop: str, tmp_path: Path) -> None:
     pytest.importorskip("purerpc")
     with Server(kind_under_test(), tmp_path) as server:
         command = [sys.executable, str(RECIPES / "live_configuration.py"), server.target]
@@ -70,12 +88,47 @@ def test_a_followed_configuration_survives_a_crash_of_the_server(tmp_path: Path)
             assert program.stdout.readline() == "configuration: {}\n"
             put(server, "colour", "blue")
             assert program.stdout.readline() == "configuration: {'colour': 'blue'}\n"
-            server.kill()
+            getattr(server, stop)()
             server.start()
             put(server, "colour", "red")
             put(server, "stop", "now")
             last = program.stdout.read().splitlines()[-1]
             assert last == "configuration: {'colour': 'red', 'stop': 'now'}"
+
+
+@pytest.mark.full
+@STOPS
+def test_a_service_registers_again_after_a_restart_of_the_server(stop: str, tmp_path: Path) -> None:
+    pytest.importorskip("purerpc")
+    code = 'await recipe.serve_billing(host, port, "a", "10.0.0.1:8000")'
+    with (
+        Server(kind_under_test(), tmp_path) as server,
+        started(with_recipe("service_discovery", code, server), env=ENVIRONMENT) as program,
+    ):
+        server.wait_until(lambda: bool(leases_of_instances(server)), 60)
+        old = leases_of_instances(server)
+        getattr(server, stop)()
+        server.start()
+        server.wait_until(lambda: program.poll() is not None or bool(leases_of_instances(server) - old), 60)
+        assert program.poll() is None
+        program.kill()
+
+
+@pytest.mark.full
+@STOPS
+@pytest.mark.parametrize("name", ENDLESS)
+def test_a_recipe_fails_instead_of_hanging_if_its_server_stops(name: str, stop: str, tmp_path: Path) -> None:
+    pytest.importorskip("purerpc")
+    with Server(kind_under_test(), tmp_path) as server:
+        with Client(server.target) as client:
+            for key in OBSTACLES:
+                client.ok("KV/Put", rpc_pb2.PutRequest(key=key))
+        command = with_recipe(name, ENDLESS[name], server)
+        with started(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as program:
+            server.wait_until(lambda: has_a_lease(server), 60)
+            getattr(server, stop)()
+            assert program.communicate(timeout=60)[0] == ""
+        assert program.returncode == 1
 
 
 @pytest.mark.full
@@ -132,3 +185,25 @@ def put(server: Server, name: str, value: str) -> None:
     with Client(server.target) as client:
         request = rpc_pb2.PutRequest(key=f"config/web/{name}".encode(), value=value.encode())
         assert client.call("KV/Put", request).ok
+
+
+def with_recipe(name: str, code: str, server: Server) -> list[str]:
+    """Return a command that runs async code, which can use the names ``recipe``, ``host`` and ``port``."""
+    lines = [
+        f"import sys, trio; sys.path.append({str(RECIPES)!r}); import {name} as recipe",
+        "async def main(host, port):",
+        textwrap.indent(code, "    "),
+        f"trio.run(main, *{server.host_and_port})",
+    ]
+    return [sys.executable, "-c", "\n".join(lines)]
+
+
+def has_a_lease(server: Server) -> bool:
+    with Client(server.target) as client:
+        return bool(client.ok("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).leases)
+
+
+def leases_of_instances(server: Server) -> set[int]:
+    with Client(server.target) as client:
+        found = client.ok("KV/Range", rpc_pb2.RangeRequest(key=b"services/", range_end=b"services0"))
+        return {pair.lease for pair in found.kvs}

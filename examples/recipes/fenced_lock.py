@@ -41,19 +41,20 @@ async def main(host: str, port: int) -> None:
     """Let a client lose the lock without noticing, and try to write."""
     async with purerpc.insecure_channel(host, port) as channel:
         leases = rpc_grpc.LeaseStub(channel)
-        forgetful = (await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=5))).ID
-        old = await lock(channel, b"locks/stock", forgetful)
-        print("first client: writes", await write(channel, old, b"stock/apples", b"12"))
+        with trio.fail_after(5):  # because purerpc doesn't report a broken connection
+            forgetful = (await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=5))).ID
+            old = await lock(channel, b"locks/stock", forgetful)
+            print("first client: writes", await write(channel, old, b"stock/apples", b"12"))
 
-        # Now the first client is paused.  Instead of waiting, end its lease as the server would.
-        await leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=forgetful))
+            # Now the first client is paused.  Instead of waiting, end its lease as the server would.
+            await leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=forgetful))
 
         async with open_session(channel) as lease:
             new = await lock(channel, b"locks/stock", lease)
             print("second client: writes", await write(channel, new, b"stock/apples", b"7"))
             print("first client, awake again: writes", await write(channel, old, b"stock/apples", b"11"))
-        found = await rpc_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"stock/apples"))
-        print("apples:", found.kvs[0].value.decode())
+            found = await rpc_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"stock/apples"))
+            print("apples:", found.kvs[0].value.decode())
 
 
 if __name__ == "__main__":

@@ -8,11 +8,21 @@ from typing import Any
 import anyio
 import purerpc
 import trio
+from h2.exceptions import ProtocolError
 
 from etcdpb import kv_pb2, rpc_grpc, rpc_pb2
 
 QUIET_SECONDS = 5
 """If nothing changes for this long, the client asks the server for a sign of life."""
+
+CONNECTION_ERRORS = (
+    OSError,
+    anyio.BrokenResourceError,
+    trio.TooSlowError,
+    purerpc.UnavailableError,
+    ProtocolError,  # purerpc lets it escape when a server stops cleanly, and sends a PING after its GOAWAY
+)
+"""The errors after which a new connection can help."""
 
 Changed = Callable[[Mapping[bytes, bytes]], None]
 
@@ -28,7 +38,7 @@ async def follow(host: str, port: int, prefix: bytes, changed: Changed) -> None:
         try:
             async with purerpc.insecure_channel(host, port) as channel:
                 await copy.update(channel)
-        except* OSError, anyio.BrokenResourceError, trio.TooSlowError, purerpc.UnavailableError:
+        except* CONNECTION_ERRORS:
             await trio.sleep(1)
 
 

@@ -21,16 +21,20 @@ SECONDS = 10
 
 
 async def allow(channel: Any, user: str) -> bool:
-    """Return whether the user may send a request now."""
+    """Return whether the user may send a request now.
+
+    Raises :class:`trio.TooSlowError` if the server stops responding.
+    """
     leases, kv = rpc_grpc.LeaseStub(channel), rpc_grpc.KVStub(channel)
-    lease = (await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=SECONDS))).ID
-    for slot in range(REQUESTS):
-        key = f"limits/{user}/{slot}".encode()
-        free = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.CREATE, create_revision=0)
-        take = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, lease=lease))
-        if (await kv.Txn(rpc_pb2.TxnRequest(compare=[free], success=[take]))).succeeded:
-            return True
-    await leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
+    with trio.fail_after(SECONDS):  # because purerpc doesn't report a broken connection
+        lease = (await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=SECONDS))).ID
+        for slot in range(REQUESTS):
+            key = f"limits/{user}/{slot}".encode()
+            free = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.CREATE, create_revision=0)
+            take = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, lease=lease))
+            if (await kv.Txn(rpc_pb2.TxnRequest(compare=[free], success=[take]))).succeeded:
+                return True
+        await leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
     return False
 
 

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 
 import purerpc
 import trio
-from follow import follow
-from session import open_session
+from follow import CONNECTION_ERRORS, follow
+from session import LeaseLostError, open_session
 
 from etcdpb import rpc_grpc, rpc_pb2
 
@@ -20,11 +20,15 @@ SERVICE = b"services/billing/"
 
 
 async def serve_billing(host: str, port: int, name: str, address: str) -> None:
-    """Be an instance of the service until cancelled."""
-    async with purerpc.insecure_channel(host, port) as channel, open_session(channel) as lease:
-        put = rpc_pb2.PutRequest(key=SERVICE + name.encode(), value=address.encode(), lease=lease)
-        await rpc_grpc.KVStub(channel).Put(put)
-        await trio.sleep_forever()  # here, a real service would answer its clients
+    """Be an instance of the service until cancelled.  Register again whenever the lease is lost."""
+    while True:
+        try:
+            async with purerpc.insecure_channel(host, port) as channel, open_session(channel) as lease:
+                put = rpc_pb2.PutRequest(key=SERVICE + name.encode(), value=address.encode(), lease=lease)
+                await rpc_grpc.KVStub(channel).Put(put)
+                await trio.sleep_forever()  # a real service answers its clients in another task
+        except* (LeaseLostError, *CONNECTION_ERRORS):
+            await trio.sleep(1)
 
 
 async def main(host: str, port: int) -> None:

@@ -31,6 +31,8 @@ async def open_session(channel: Any, ttl: int = 5) -> AsyncIterator[int]:
     If the lease can't be renewed, the block is cancelled *before* the lease expires, and the error is a
     :class:`LeaseLostError` in an exception group.  So the block never runs without its lease, unless the
     whole program is stopped for a while; ``fenced_lock.py`` shows what to do about that.
+
+    If the server stops cleanly, the channel cancels the block at once, and raises an error of its own.
     """
     leases = rpc_grpc.LeaseStub(channel)
     asked = trio.current_time()
