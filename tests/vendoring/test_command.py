@@ -267,12 +267,21 @@ def test_files_that_git_ignores_get_a_warning(module, tmp_path, capsys):
     assert "git ignores rusd-1-py3-none-any.whl" in capsys.readouterr().out
 
 
-def test_the_lock_file_has_each_requirement_with_hashes():
+@pytest.mark.parametrize(
+    ("system", "machine"),
+    [("linux", "x86_64"), ("linux", "aarch64"), ("darwin", "arm64"), ("darwin", "x86_64")],
+)
+def test_the_lock_file_has_each_requirement_once_and_a_cap_holds_back_only_its_platform(system, machine):
+    def applies(requirement):
+        platform = {"sys_platform": system, "platform_machine": machine}
+        return not requirement.marker or requirement.marker.evaluate(platform)
+
+    assert all("--hash=sha256:" in entry and "://" not in entry for entry in LOCKED)
+    pins = list(filter(applies, (Requirement(entry.partition("\\")[0]) for entry in LOCKED)))
+    locked = {pin.name: str(pin.specifier).removeprefix("==") for pin in pins}
+    assert len(locked) == len(pins)
     setup = ConfigParser()
     setup.read(ROOT / "setup.cfg")
-    locked = dict(entry.split()[0].split("==") for entry in LOCKED if "--hash=sha256:" in entry)
-    assert len(locked) == len(LOCKED)
-    assert "://" not in "".join(LOCKED)
-    for line in setup["options"]["install_requires"].strip().splitlines():
-        wanted = Requirement(line)
-        assert locked.get(canonicalize_name(wanted.name), "0") in wanted.specifier, "run scripts/lock"
+    for wanted in map(Requirement, setup["options"]["install_requires"].strip().splitlines()):
+        is_allowed = locked[canonicalize_name(wanted.name)] in wanted.specifier
+        assert is_allowed == applies(wanted), f"run scripts/lock for {wanted}"
