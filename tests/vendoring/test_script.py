@@ -140,6 +140,25 @@ def test_either_version_of_a_version_manager_is_used(machine, condition):
     assert machine.run("now").stdout == "pinned now\n"
 
 
+@pytest.mark.parametrize("named", ["{}/my python", "./my python"], ids=["absolute", "relative"])
+def test_the_python_in_the_variable_comes_before_the_path(machine, named):
+    (python := machine.project / "my python").write_text(
+        f'#!/bin/sh\n: >"$HOME/chosen"\nexec "{sys.executable}" "$@"\n'
+    )
+    python.chmod(0o755)
+    assert machine.run("now", PYTHON=named.format(machine.project)).stdout == "pinned now\n"
+    assert (machine.home / "chosen").exists()
+
+
+def test_an_unsuitable_python_in_the_variable_is_skipped_and_named_if_there_is_no_other(machine):
+    old = shutil.which("false")
+    assert machine.run("now", PYTHON=old).stdout == "pinned now\n"
+    shutil.rmtree(machine.home / ".cache")
+    (machine.programs / "python3").unlink()
+    (machine.programs / "uv").unlink()
+    assert f"{old} is older" in machine.run(PYTHON=old).stderr
+
+
 def test_relative_paths_start_at_the_callers_folder(machine):
     (wheels := machine.project / "wheels").mkdir()
     paths = dict.fromkeys(["UV_CACHE_DIR", "PIP_CACHE_DIR", "PIP_CONFIG_FILE", "SSL_CERT_FILE"], "new")

@@ -8,6 +8,7 @@
 #     RUSD_BIN=PROGRAM        use this rusd, and install nothing
 #     RUSD_CACHE_DIR=FOLDER   install into this folder instead of ~/.cache/rusd; all users can run what root installs there
 #     RUSD_NO_DOWNLOAD=1      fail if rusd is not installed yet
+#     PYTHON=PROGRAM          install with this Python, if it is 3.15 or newer
 #
 # shellcheck disable=SC2030,SC2031  # only subshells should see a changed PATH
 set -eu
@@ -105,16 +106,18 @@ install_rusd() {
     installer | "$python" -IB - "$0" "$folder" "$source" "$sha256" "$(requirements)" "$pip" "$default_index" >&2 || fail
 }
 
+# An older $PYTHON is skipped, because a project may have set it for another tool, such as node-gyp.
 # A version manager such as pyenv offers the project's version in this folder, and the user's default in /.
 find_python() {
     check='import sys; assert sys.version_info >= (3, 15) and sys.implementation.name == "cpython"; print(sys.executable)'
     for place in . /; do
-        for each in python3 python3.15 python "${UV_PYTHON:-}"; do
+        for each in "${PYTHON:-}" python3 python3.15 python "${UV_PYTHON:-}"; do
             if python=$(exec 2>/dev/null && cd "$place" && "$each" -IBc "$check") && [ -x "$python" ]; then return; fi
         done
     done
     command -v uv >/dev/null ||
-        fail "rusd can't be installed, because neither uv nor Python 3.15 or newer is on PATH. Install one of them."
+        fail "rusd can't be installed, because neither uv nor Python 3.15 or newer is on PATH. Install one of them." \
+            "Or set PYTHON to the path of such a Python.${PYTHON:+ $PYTHON is older, or could not be run.}"
     python=$(uv run --quiet --project / --no-project --python 'cpython>=3.15' python -IBc "$check") ||
         fail "rusd can't be installed, because uv could neither find nor download Python 3.15 or newer."
 }
