@@ -49,6 +49,7 @@ jobs:
       - name: Install the other programs that the tests need
         run: |
           .ci/install "$RUNNER_TEMP"
+          echo "$RUNNER_TEMP/maven/bin" >> "$GITHUB_PATH"
           echo "KUBEBUILDER_ASSETS=$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_ENV"
       - run: python scripts/environment.py dev browser benchmarks
       - run: scripts/test -m long -n auto --dist loadfile --durations 20 ${{ matrix.tests }}
