@@ -15,7 +15,7 @@ from tests.support.tools import etcd_binary
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "examples" / "explore" / "found"
 PAGE = (ROOT / "docs" / "explore" / "found.md").read_text()
-REQUIREMENTS = (FOLDER / "python" / "requirements.txt").read_text().split()
+REQUIREMENTS = (FOLDER / "python" / "requirements.txt").read_text().splitlines()
 
 SCRIPT = (FOLDER / "run").read_text()
 COMMANDS = dict(re.findall(r"^([\w-]+)\)\n(.*?);;", SCRIPT, re.MULTILINE | re.DOTALL))
@@ -46,13 +46,54 @@ def test_the_script_uses_all_programs_and_no_others():
 
 
 def test_the_page_names_the_versions_that_are_installed():
-    versions = dict(requirement.split("==") for requirement in REQUIREMENTS)
+    versions = dict(requirement.partition(";")[0].split("==") for requirement in REQUIREMENTS)
     in_go = dict(re.findall(r"^\t(\S+) v(\S+)", (FOLDER / "go" / "go.mod").read_text(), re.MULTILINE))
     versions |= {name: in_go[module] for name, module in GO_MODULES.items()}
     maven = (FOLDER / "java" / "pom.xml").read_text()
     versions["etcd-java"] = re.search(r"etcd-java</artifactId>\s*<version>(.*?)<", maven)[1]
     for name, version in versions.items():
         assert set(re.findall(rf"(?<![\w-]){name} (\d[\d.]*\d)", PAGE)) == {version}, name
+
+
+BUILDER = """#!/bin/sh
+case $* in *"$BROKEN"*) exit 1 ;; esac
+case $* in
+    *"-m venv"*) mkdir -p venv/bin && cp "$0" venv/bin/pip ;;
+    "install -r "*) ! grep -F "$BROKEN" "$3" && cat "$3" >>built ;;
+    *) echo "$*" >>built ;;
+esac
+"""
+"""A stand-in for Go, Python, pip and Maven that fails if it is asked for ``$BROKEN``."""
+
+PARTS = {name: name for name in ("bin/found", "bin/zero", *(line.partition("=")[0] for line in REQUIREMENTS))}
+PARTS["etcd-java"] = "copy-dependencies"
+"""Maps each part of the build to a word of its command."""
+
+
+@pytest.mark.parametrize("broken", [*PARTS, None])
+def test_a_library_that_cannot_be_built_is_named_and_does_not_stop_the_others(broken, tmp_path):
+    shutil.copy(FOLDER / "run", tmp_path)
+    (tmp_path / "python").symlink_to(FOLDER / "python")
+    for name in "go", "python3.14", "mvn":
+        (tmp_path / name).write_text(BUILDER)
+        (tmp_path / name).chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.defpath}", "PYTHON": "python3.14", "BROKEN": PARTS.get(broken, "?")}
+    done = subprocess.run(
+        [tmp_path / "run", "build"], env=variables, capture_output=True, text=True, check=False
+    )
+    built = (tmp_path / "built").read_text()
+    # etcd3gw is also a part of async-etcd3gw's name.
+    failed = [name for name, word in PARTS.items() if variables["BROKEN"] in word]
+    assert [name for name, word in PARTS.items() if word not in built] == failed
+    assert done.returncode == bool(broken)
+    assert not broken or f"built: {' '.join(failed)}." in done.stderr
+
+
+def test_the_search_for_a_library_that_needs_an_older_python_says_so(tmp_path):
+    script = shutil.copy(FOLDER / "run", tmp_path)
+    done = subprocess.run([script, "etcd-client-py"], capture_output=True, text=True, check=False)
+    assert done.returncode == 2
+    assert "PYTHON=python3.14" in done.stderr
 
 
 @pytest.mark.long
