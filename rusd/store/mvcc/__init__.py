@@ -32,14 +32,7 @@ from rusd.store.mvcc.errors import (
     SnapshotFormatError,
 )
 from rusd.store.mvcc.hashing import HashKv, HashKvJob
-from rusd.store.mvcc.operations import (
-    DeleteResult,
-    PutResult,
-    TxnResult,
-    apply_put,
-    delete_steps,
-    txn_steps,
-)
+from rusd.store.mvcc.operations import DeleteResult, PutResult, TxnResult, apply_put, delete_steps, txn_steps
 from rusd.store.mvcc.ranges import RangeResult, evaluate, evaluate_steps
 from rusd.store.mvcc.record import Record
 from rusd.store.mvcc.requests import RangeRequest
