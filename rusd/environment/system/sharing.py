@@ -50,11 +50,6 @@ def shared_resources(processes: Collection[int], ports: Collection[int], folder:
     return frozenset(found if processes else [UNKNOWN])
 
 
-def is_self_contained(processes: Collection[int], ports: Collection[int], folder: str) -> bool:
-    """Return whether :func:`shared_resources` finds nothing."""
-    return not shared_resources(processes, ports, folder)
-
-
 def _open_files(process: int) -> Iterator[tuple[str, bool]]:
     """Yield the name of each open file or socket, and whether it is locked or open for writing."""
     for link in Path(f"/proc/{process}/fd").iterdir():

@@ -16,7 +16,7 @@ from rusd.etcd_files.bbolt import PAGE_BYTES, Database, DatabaseError
 from rusd.etcd_files.bbolt.reader import Entries
 from rusd.store.mvcc import Record, SnapshotFormatError
 from rusd.store.mvcc.record import KV_FIELD, put_record, tombstone_record
-from rusd.store.mvcc.snapshot import encode_end, encode_header, encode_records
+from rusd.store.mvcc.snapshot import encode_end, encode_header
 from rusd.store.mvcc.store import NEVER_COMPACTED
 from rusd.store.state.loading import Loading
 lazy from rusd.store.state import StateMachine
@@ -74,17 +74,6 @@ class Backend:
                 yield _records(batch)
                 batch = []
         yield _records(batch)
-
-    def chunks(self) -> Iterator[bytes]:
-        """Yield the history in rusd's snapshot format.  Raises :class:`DatabaseError`."""
-        summary = self.summary
-        yield encode_header(summary.current_revision, summary.compact_revision)
-        count = 0
-        for records in self.records():
-            if records:
-                count += len(records)
-                yield encode_records(records)
-        yield encode_end(count)
 
     def _cluster(self) -> rusd_pb2.ClusterState:
         cluster = self.entries(b"cluster")

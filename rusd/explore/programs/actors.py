@@ -25,7 +25,7 @@ import trio
 
 from rusd.base.words import last_lines
 from rusd.environment import system
-from rusd.environment.system import sharing, sleep
+from rusd.environment.system import sleep
 from rusd.environment.system.processes import settle_after_fork
 from rusd.explore.programs.functions import Ending, Function
 from rusd.explore.programs.leftovers import interrupt
@@ -179,10 +179,6 @@ class Actor:
 
     def has_daemons(self) -> bool:
         """Return whether any process that the program started is still running."""
-        return False
-
-    def is_self_contained(self, ports: Collection[int]) -> bool:
-        """Return whether the program is running and uses only the server at ``ports`` and its own files."""
         return False
 
     def processes(self) -> Collection[int]:
@@ -347,10 +343,6 @@ class CommandActor(_ProcessActor):
         super().__init__(name, command if isinstance(command, str) else shlex.join(self._arguments))
         self._variables = variables
         self._keeps_children = keeps_children
-
-    def is_self_contained(self, ports: Collection[int]) -> bool:
-        folder = self._variables.get("RUSD_RUN_DIR")
-        return folder is not None and sharing.is_self_contained(self.processes(), ports, folder)
 
     def processes(self) -> Collection[int]:
         return self._process_tree.send(0)

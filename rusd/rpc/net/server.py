@@ -164,7 +164,6 @@ class Server:
     ) -> None:
         self.registry = registry
         self._http = http
-        self._environment = environment
         self._clock = environment.clock
         self._log = log.of_module(__name__)
         self.limits = limits
