@@ -84,6 +84,9 @@ class Election:
         self._ttl, self._exits = ttl, exits
         self.work, self.renewals = [], []
 
+    def grant(self, address):
+        return call(address, "lease/grant", TTL=self._ttl)["ID"]
+
     def serve(self, address):
         until, lease = 0, None
 
@@ -96,7 +99,7 @@ class Election:
         spawn(work)
         while True:
             try:
-                sent, lease = now(), lease or call(address, "lease/grant", TTL=self._ttl)["ID"]
+                sent, lease = now(), lease or self.grant(address)
                 if "TTL" in call(address, "lease/keepalive", ID=lease).get("result", ()):
                     self.renewals.append((address.name, now()))
                     until = sent + self._ttl + self._overtime if self._campaign(address, lease) else 0
@@ -225,34 +228,77 @@ def test_a_listing_of_the_leader_and_the_members_does_not_end_the_cut(members, r
     assert Election(campaign, overtime=math.inf).search(replay=CUT).failures
 
 
-class ElectionAmongMembers(Election):
-    """Each copy also has a member's key with a short lease, and reads those of the others."""
+def list_members(address, lease):
+    join_members(address, lease)
+    call(address, "kv/range", key=encode(f"members/{'b' if address.name == 'a' else 'a'}"))
+
+
+class ElectionWithTwoLeases(Election):
+    """Each copy also plays ``other_role`` with a short lease."""
+
+    def __init__(self, other_role, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self._other_role, self._turns = other_role, 0
 
     def serve(self, address):
-        def register():
+        def play_other_role():
             while True:
                 with suppress(*ERRORS):
                     lease = call(address, "lease/grant", TTL=TTL)["ID"]
                     while "TTL" in call(address, "lease/keepalive", ID=lease).get("result", ()):
-                        join_members(address, lease)
-                        call(
-                            address, "kv/range", key=encode(f"members/{'b' if address.name == 'a' else 'a'}")
-                        )
+                        self._other_role(address, lease)
+                        self._turns += 1
                         pause(TTL / 3)
                 pause(TTL / 3)
 
-        pause(0 if address.name == "a" else 1)  # so that a is the leader in every run
-        spawn(register)
+        if address.name == "a":
+            self._turns = 0
+        while address.name != "a" and not (
+            self.work and self._turns
+        ):  # so that a has both roles in every run
+            pause(0.25)
+        spawn(play_other_role)
         super().serve(address)
 
 
 def test_the_cut_outlasts_the_leaders_lease_and_not_only_a_members():
-    assert ElectionAmongMembers(with_a_queue, overtime=math.inf, ttl=40).search(replay=CUT).failures
+    assert (
+        ElectionWithTwoLeases(list_members, with_a_queue, overtime=math.inf, ttl=40)
+        .search(replay=CUT)
+        .failures
+    )
 
 
-def test_a_wanted_key_that_outlives_the_cut_leaves_no_verdict():
-    with pytest.raises(ExploreError, match="no other service took over queue/"):
-        ElectionAmongMembers(with_a_queue, overtime=math.inf, ttl=150).search(replay=CUT)
+@pytest.mark.parametrize(
+    "other_role", [list_members, lambda address, lease: create(address, "sweeper", lease)]
+)
+def test_a_wanted_key_that_outlives_the_cut_leaves_no_verdict(other_role):
+    with pytest.raises(ExploreError, match=r"queue/\w+ did not expire .* a TTL of at most two minutes"):
+        ElectionWithTwoLeases(other_role, with_a_queue, overtime=math.inf, ttl=150).search(replay=CUT)
+
+
+def test_a_lock_passes_to_a_waiter_whose_key_has_another_pattern():
+    waiting, held = set(), set()
+
+    def lock(address, lease):
+        with suppress(*ERRORS):
+            post(address, "lock/lock", "", 1000, name=encode("lock"), lease=lease)
+            held.add(address.name)
+
+    def campaign(address, lease):
+        if address.name not in waiting:
+            waiting.add(address.name)
+            spawn(lambda: lock(address, lease))
+        return address.name in held
+
+    class WithChosenLeases(Election):
+        def grant(self, address):
+            lease = call(address, "lease/grant", TTL=TTL, ID=1 if address.name == "a" else 2)["ID"]
+            waiting.discard(address.name)
+            held.discard(address.name)
+            return lease
+
+    assert not WithChosenLeases(campaign).search(replay=CUT).failures
 
 
 def test_a_standby_may_make_its_first_attempt_during_the_cut():

@@ -7,9 +7,9 @@ in a range that the rival has asked about.  That covers a single key that all co
 queue under a prefix.  The rival has taken it over once the oldest leased key in that range is its own.
 
 Nothing shows which key guards the work, so the cut waits for all of them.  But some are never taken, such as
-a member's address, or the key of a waiter in the middle of a queue.  A rival whose oldest key has another
-pattern, such as ``svc/member-b`` after ``svc/leader``, may only be listing its peers.  So the cut still waits
-for that key itself to be taken.
+a member's address, or the key of a waiter in the middle of a queue.  A rival that only reads a range may be
+listing its peers.  So if its key has another pattern, as ``svc/member-b`` has after ``svc/leader``, the cut
+still waits for the wanted key itself to be taken.
 """
 
 import math
@@ -46,6 +46,8 @@ class Takeover(NamedTuple):
     """Whether one of the keys has not been taken."""
     missing: bytes = b""
     """A vacant key because of which the run proves nothing: it is contested, or it has not even expired."""
+    has_expired: bool = True
+    """Whether the missing key has expired."""
     key: bytes = b""
     """The key that was taken last, by ``successor`` at the time ``at``."""
     successor: str = ""
@@ -78,18 +80,19 @@ def find_takeover(history: History) -> Takeover | None:
     replaced: set[bytes] = set()
     for record in records[position:]:
         _apply(record, leased)
-        for rival, keys, key, _ in claims:
+        for rival, keys, key, is_contest in claims:
             owner = leased.get(key) or _oldest(leased, keys)
             if key not in vacant or owner is None or owner.actor != rival:
                 continue
-            is_certain = pattern(owner.key) == pattern(key)
+            is_certain = is_contest or pattern(owner.key) == pattern(key)
             if is_certain:
                 vacant.remove(key)
             if is_certain or key not in replaced:
                 replaced.add(key)
                 takeover = takeover._replace(key=key, successor=rival, at=record.at)
-    missing = vacant.intersection(contested or leased)
-    return takeover._replace(has_vacancy=bool(vacant), missing=min(missing, default=b""))
+    unexpired = {key for key in vacant if key in leased and leased[key].actor == cut.actor}
+    missing = min(unexpired or vacant & contested, default=b"")
+    return takeover._replace(has_vacancy=bool(vacant), missing=missing, has_expired=not unexpired)
 
 
 def leader_ttl(ttls: Collection[int]) -> int:
