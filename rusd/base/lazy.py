@@ -1,21 +1,23 @@
-"""Keeps a package's lazy names lazy.
+"""Keeps lazy imports lazy in a test that uses freezegun.
 
-pytest imports ``rusd``, ``rusd.testing`` and ``rusd.explore`` for every project in an environment where rusd
-is installed, so these packages import their names on first use.
+freezegun reads every name that ``dir()`` lists, in every module.  That would import hundreds of modules, even
+in a test that never uses etcd, and perhaps while pyfakefs makes imports unsafe.
 """
 
 import sys
-from collections.abc import Mapping
+from functools import partial
 from types import LazyImportType
 from typing import Any
 
 
-def visible_names(namespace: Mapping[str, Any]) -> list[str]:
-    """Return the result of ``dir()`` for the package with these globals.
+def hide_lazy_names() -> None:
+    """Make ``dir()`` omit the unresolved names of rusd's loaded modules, if the process has freezegun."""
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] in ("rusd", "etcdpb") and module:
+            vars(module).setdefault("__dir__", partial(_visible_names, vars(module)))
 
-    freezegun reads every name that ``dir()`` lists, in every module.  That would import the whole server in a
-    test that never uses etcd, so a process with freezegun sees only the names that it has used.
-    """
+
+def _visible_names(namespace: dict[str, Any]) -> list[str]:
     if "freezegun" in sys.modules:
         return [name for name, value in namespace.items() if type(value) is not LazyImportType]
-    return list({*namespace, *namespace["__all__"]})
+    return list({*namespace, *namespace.get("__all__", ())})

@@ -35,7 +35,7 @@ To understand why a service is or is not reported, read the following in order:
 The exit status is 1 for a bug, and 2 if no verdict was possible.  Warnings leave it at 0.
 """
 
-from rusd.base.lazy import visible_names
+from rusd.base.lazy import hide_lazy_names
 lazy from rusd.explore.fault_kinds import FAULTS
 lazy from rusd.explore.findings.trace import Finding
 lazy from rusd.explore.frontends.script import run_test
@@ -45,6 +45,4 @@ lazy from rusd.explore.schedules.coverage import Coverage
 
 __all__ = ["FAULTS", "Coverage", "ExploreError", "ExploreWarning", "Finding", "Run", "run_test"]
 
-
-def __dir__() -> list[str]:
-    return visible_names(globals())
+hide_lazy_names()

@@ -25,7 +25,9 @@ Shared with ``rusd lab``, ``rusd chaos`` and the benchmarks:
 * :mod:`~rusd.testing.network`: TCP proxies between such processes
 """
 
-from rusd.base.lazy import visible_names
+from types import LazyImportType
+
+from rusd.base.lazy import hide_lazy_names
 from rusd.testing.patched_python import real_files
 from rusd.version import platform_problem
 lazy from rusd.control.calls import InconclusiveError, SeenCall
@@ -72,8 +74,9 @@ __all__ = [
 ]
 
 # The keyword `lazy` is not enough, because these imports must pause pyfakefs, and must explain that rusd
-# doesn't run on Windows.  Removing the names sends their first use to __getattr__.
-_UNRESOLVED = {name: globals().pop(name) for name in __all__}
+# doesn't run on Windows.  Removing the unresolved names sends their first use to __getattr__.
+_UNRESOLVED = {name: globals().pop(name) for name in __all__ if type(globals()[name]) is LazyImportType}
+hide_lazy_names()
 
 
 def __getattr__(name: str) -> object:
@@ -83,8 +86,5 @@ def __getattr__(name: str) -> object:
         raise ImportError(problem)
     with real_files():
         value = globals()[name] = _UNRESOLVED[name].resolve()
+    hide_lazy_names()
     return value
-
-
-def __dir__() -> list[str]:
-    return visible_names(globals())

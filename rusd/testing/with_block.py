@@ -10,6 +10,7 @@ lazy from concurrent.futures import ThreadPoolExecutor
 
 import trio
 
+from rusd.base.lazy import hide_lazy_names
 from rusd.control.status import FailureDetails
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import Faulty, UnmetFaultError
@@ -74,6 +75,7 @@ class WithBlock(Faulty):
         except BaseException:
             self._close()
             raise
+        hide_lazy_names()
         return self
 
     def __exit__(

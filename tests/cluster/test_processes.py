@@ -120,7 +120,8 @@ async def test_members_come_and_go_and_are_replaced_under_load(tmp_path: Path) -
             await load.more(5_000)
             await change.remove(leaving)
             await until(lambda: _ended(leaving), "a removed member exits")
-            await cluster.leaves(leaving.index)
+            leaving.belongs = False
+            await cluster.kill(leaving.index)
             await load.more(5_000)
 
             await cluster.kill(replaced.index)

@@ -76,6 +76,7 @@ import sys
 import rusd.explore.frontends.plugin, rusd.testing.pytest_plugin
 
 assert {"Etcd", "serve", "run_test"} <= {*dir(rusd.testing), *dir(rusd), *dir(rusd.explore)}
+exec(sys.argv[1])
 sys.modules["freezegun"] = sys
 before = dict(sys.modules)
 for name, module in before.items():
@@ -86,6 +87,12 @@ print(*sys.modules.keys() - before.keys())
 """
 
 
-def test_freezegun_imports_no_server_by_reading_all_names() -> None:
-    command = [sys.executable, "-c", READ_ALL_NAMES]
+@pytest.mark.parametrize("use", ["", "rusd.testing.Cluster", "with rusd.testing.Etcd(): pass"])
+def test_freezegun_imports_nothing_by_reading_all_names(use: str) -> None:
+    command = [sys.executable, "-c", READ_ALL_NAMES, use]
     assert subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True, timeout=100) == "\n"
+
+
+def test_the_kits_names_resolve_if_their_modules_were_imported_first() -> None:
+    code = "import rusd.control.calls, rusd.environment.memory\nfrom rusd.testing import *"
+    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[2], check=True, timeout=100)
