@@ -1,7 +1,8 @@
 """Keeps lazy imports lazy in a test that uses freezegun.
 
 freezegun reads every name that ``dir()`` lists, in every module.  That would import hundreds of modules, even
-in a test that never uses etcd, and perhaps while pyfakefs makes imports unsafe.
+in a test that never uses etcd, and perhaps while pyfakefs makes imports unsafe.  The test kit calls
+:func:`hide_lazy_names` after each server's start.  Modules that are loaded later stay exposed until the next.
 """
 
 import sys

@@ -253,9 +253,8 @@ class ElectionWithTwoLeases(Election):
 
         if address.name == "a":
             self._turns = 0
-        while address.name != "a" and not (
-            self.work and self._turns
-        ):  # so that a has both roles in every run
+        # This gives both roles to a in every run.
+        while address.name != "a" and not (self.work and self._turns):
             pause(0.25)
         spawn(play_other_role)
         super().serve(address)
@@ -275,6 +274,21 @@ def test_the_cut_outlasts_the_leaders_lease_and_not_only_a_members():
 def test_a_wanted_key_that_outlives_the_cut_leaves_no_verdict(other_role):
     with pytest.raises(ExploreError, match=r"queue/\w+ did not expire .* a TTL of at most two minutes"):
         ElectionWithTwoLeases(other_role, with_a_queue, overtime=math.inf, ttl=150).search(replay=CUT)
+
+
+def test_the_cut_outlasts_a_key_that_only_the_new_leader_reads():
+    members = {}
+
+    def campaign(address, lease):
+        if members.get(address.name, (None,))[0] != lease:
+            members[address.name] = lease, call(address, "lease/grant", TTL=30)["ID"]
+            create(address, f"members/{address.name}", members[address.name][1])
+        call(address, "lease/keepalive", ID=members[address.name][1])
+        if leads := with_one_key(address, lease):
+            call(address, "kv/range", key=encode("members/"), range_end=encode("members0"))
+        return leads
+
+    assert not Election(campaign).search(replay=CUT).failures
 
 
 def test_a_lock_passes_to_a_waiter_whose_key_has_another_pattern():

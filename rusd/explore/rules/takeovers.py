@@ -39,8 +39,6 @@ class Takeover(NamedTuple):
 
     name: str
     leases: frozenset[int]
-    """The leases of all wanted keys."""
-    likely_leases: frozenset[int]
     """The leases of the keys that most likely guard the work."""
     has_vacancy: bool = False
     """Whether one of the keys has not been taken."""
@@ -74,8 +72,7 @@ def find_takeover(history: History) -> Takeover | None:
     contested = {claim.key for claim in claims if claim.is_contest}
     vacant = {claim.key for claim in claims}
     likely = (contested | {claim.key for claim in claims if not claim.keys.end}) or vacant
-    leases = frozenset(leased[key].lease for key in vacant)
-    takeover = Takeover(cut.actor, leases, frozenset(leased[key].lease for key in likely))
+    takeover = Takeover(cut.actor, frozenset(leased[key].lease for key in likely))
     claims = [claim for claim in claims if claim.is_contest or claim.key not in contested]
     replaced: set[bytes] = set()
     for record in records[position:]:
