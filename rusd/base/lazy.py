@@ -11,10 +11,10 @@ from types import LazyImportType
 from typing import Any
 
 
-def hide_lazy_names() -> None:
-    """Make ``dir()`` omit the unresolved names of rusd's loaded modules, if the process has freezegun."""
-    for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in ("rusd", "etcdpb") and module:
+def hide_lazy_names(*modules: str) -> None:
+    """With freezegun, make ``dir()`` omit the unresolved names of ``modules``, by default all of rusd's."""
+    for name in modules or list(sys.modules):
+        if name.partition(".")[0] in ("rusd", "etcdpb") and (module := sys.modules.get(name)):
             vars(module).setdefault("__dir__", partial(_visible_names, vars(module)))
 
 

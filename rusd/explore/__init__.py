@@ -45,4 +45,4 @@ lazy from rusd.explore.schedules.coverage import Coverage
 
 __all__ = ["FAULTS", "Coverage", "ExploreError", "ExploreWarning", "Finding", "Run", "run_test"]
 
-hide_lazy_names()
+hide_lazy_names(__name__)

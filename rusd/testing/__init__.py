@@ -76,7 +76,7 @@ __all__ = [
 # The keyword `lazy` is not enough, because these imports must pause pyfakefs, and must explain that rusd
 # doesn't run on Windows.  Removing the unresolved names sends their first use to __getattr__.
 _UNRESOLVED = {name: globals().pop(name) for name in __all__ if type(globals()[name]) is LazyImportType}
-hide_lazy_names()
+hide_lazy_names(__name__)
 
 
 def __getattr__(name: str) -> object:
