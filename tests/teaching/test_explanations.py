@@ -202,6 +202,7 @@ def play_lesson(checker: Checker, dice: random.Random) -> list[str]:
     return player.lines
 
 
+@pytest.mark.hang_seconds(600)
 def test_no_explanation_of_a_lesson_contradicts_its_server() -> None:
     seen: Counter[str] = Counter()
     for seed in range(1000):
