@@ -282,7 +282,7 @@ def test_an_interruption_at_the_start_of_a_command_stops_it_too(
 
 @pytest.mark.parametrize(
     ("command", "module"),
-    [("environment.py", "hashlib"), ("compiled.py", "hashlib"), ("compiled.py build", "compileall")],
+    [("environment.py", "hashlib"), ("compiled.py", "hashlib"), ("compiled.py build", "tempfile")],
 )
 def test_ctrl_c_during_an_import_prints_nothing(
     command: str, module: str, checkout: Path, tmp_path: Path
