@@ -11,7 +11,6 @@ from benchmarks.machine import revision
 from benchmarks.servers import Subject, compiled, etcd, rusd
 
 ROOT = Path(__file__).resolve().parents[1]
-DOCS = ROOT / "docs" / "benchmarks"
 SERVERS = ("etcd", "rusd")
 
 
@@ -26,13 +25,6 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
         "--pure", action="store_true", help="measure rusd in pure Python instead of the compiled build"
     )
     parser.add_argument(
-        "--docs",
-        nargs="?",
-        const="results",
-        metavar="NAME",
-        help="write the results to docs/benchmarks/NAME.* (default: results.*)",
-    )
-    parser.add_argument(
         "--summary",
         action="store_true",
         help="measure etcd and both builds, and print the manual's tables",
@@ -42,18 +34,12 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
     options = parse(parser, words)
     if options.summary and (options.pure or options.servers != SERVERS):
         parser.error("--summary measures all servers, so leave out --pure and --servers")
-    if options.docs:
-        options.json, options.markdown, options.plot = (
-            DOCS / f"{options.docs}.{suffix}" for suffix in ("json", "md", "svg")
-        )
     return options
 
 
 def main(words: Sequence[str]) -> int:
     """Run the benchmarks, print the results, and return the exit status."""
     options = arguments(words)
-    if options.docs:
-        DOCS.mkdir(parents=True, exist_ok=True)
     return run_command(
         lambda: measure_and_show(options, "Benchmarks", _subjects(options), is_summary=options.summary)
     )

@@ -81,15 +81,6 @@ def test_a_wrong_command_line_is_refused(words: list[str], capsys: pytest.Captur
     assert words[-1] in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("words", "name"), [(["--docs"], "results"), (["--docs", "cluster"], "cluster")])
-def test_docs_writes_three_files_with_the_same_name(words: list[str], name: str) -> None:
-    options = command.arguments(words)
-    names = {
-        path.relative_to(command.ROOT).as_posix() for path in (options.json, options.markdown, options.plot)
-    }
-    assert names == {f"docs/benchmarks/{name}.{suffix}" for suffix in ("json", "md", "svg")}
-
-
 def test_a_comparison_takes_two_commits() -> None:
     options = compare.arguments(["v1", ".", "--only", "get"])
     assert (options.before, options.after, options.only[0].name) == ("v1", ".", "get")
