@@ -1,4 +1,4 @@
-# Build the files of a release.  For a tag, publish them too.  See CONTRIBUTING.md, "Making a release".
+# Build the files of a release.  For a tag, publish them too.  See docs/internals/releasing.md.
 #
 # Before the first publication, the owner of the repository chooses three things:
 #

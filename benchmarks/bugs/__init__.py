@@ -1,1 +1,1 @@
-"""The benchmark of real bugs: how many of them `rusd explore` finds. See docs/evidence.md."""
+"""The benchmark of real bugs: how many of them `rusd explore` finds. See benchmarks/README.md."""

@@ -94,7 +94,7 @@ def examine(history: History, find: Callable[[History], Findings]) -> Findings:
     violations: list[Violation] = []
     bugs = dict(general.bugs)
     windows = _Windows(history)
-    notes = ["the history is long, so it was checked in windows; see docs/chaos.md for what this can miss"]
+    notes = ["the history is long, so it was checked in windows; see docs/reference/chaos/runs.md#long-runs"]
     while True:
         found = windows.examine_next(find)
         violations += found.violations

@@ -73,7 +73,7 @@ class Explorable(FaultyServer, WithData):
                 each other.  Switch it off if actors share memory or files, or compare the revisions of
                 different keys.
             patience: How long actors may stay blocked before they count as hung, in seconds.  Most of the
-                explorer's other timeouts scale with it (docs/explore/details.md#waits).
+                explorer's other timeouts scale with it (docs/reference/explore/faults.md#waits).
             async_library: "asyncio" or "trio", for when the library can't be inferred from a coroutine
                 function's code.
             time: The time limit for the search, in seconds.  None sets no limit, except that services get

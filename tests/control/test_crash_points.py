@@ -82,7 +82,9 @@ def test_the_server_reaches_exactly_the_documented_points() -> None:
     source = "".join(path.read_text() for part in parts for path in (root / "rusd" / part).rglob("*.py"))
     calls = re.findall(r"(?:(?:reach|_point|_pass)\(|yield |iter\(\[)(\"[a-z]+[A-Z].*)", source)
     assert {name for call in calls for name in re.findall(r'"(\w+)"', call)} == set(POINTS)
-    assert set(POINTS) <= set(re.findall(r"`(\w+)`", (root / "docs/reference/crash-points.md").read_text()))
+    assert set(POINTS) <= set(
+        re.findall(r"`(\w+)`", (root / "docs/reference/testing/crash-points.md").read_text())
+    )
     assert {name for names in crash_point.POINTS.values() for name in names} <= set(POINTS)
 
 

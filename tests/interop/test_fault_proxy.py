@@ -146,6 +146,7 @@ def test_the_commands_in_the_documentation_work(proxy: Running, tmp_path: Path) 
     program("curl")
     page = (ROOT / "docs" / "testing" / "other-languages.md").read_text()
     page = page.partition("## In front of a real etcd")[2]
+    page += (ROOT / "docs/reference/testing/real-etcd.md").read_text().partition("### Stale reads")[2]
     script = "".join(re.findall(r"^    ((?:export|proxy=|curl|etcdctl).*\n)", page, re.MULTILINE))
     script = script.replace("http://127.0.0.1:2381", proxy.ready["client_urls"][0])
     script = script.replace("http://127.0.0.1:2390", proxy.ready["control_url"])

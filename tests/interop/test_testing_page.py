@@ -23,6 +23,7 @@ from tests.testing.test_on_demand import launched
 pytestmark = pytest.mark.interop
 
 PAGE = (ROOT / "docs" / "testing.md").read_text()
+SPECIAL_CASES = (ROOT / "docs" / "reference" / "testing" / "python.md").read_text()
 OTHER_LANGUAGES = (ROOT / "docs" / "testing" / "other-languages.md").read_text()
 CRASH_POINTS = (ROOT / "docs" / "testing" / "crash-points.md").read_text()
 WITHOUT_EXAMPLE = Path(__file__).parent / "python"
@@ -37,8 +38,8 @@ def indented(begin: str, page: str) -> list[str]:
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
     """A project with the page's pytest settings."""
-    settings = [block.removeprefix("[pytest]\n") for block in indented("[pytest]", PAGE)]
-    assert len(settings) == 2
+    settings = [block.removeprefix("[pytest]\n") for block in indented("[pytest]", PAGE + SPECIAL_CASES)]
+    assert len(settings) == 3
     folder = tmp_path / "project"
     folder.mkdir()
     (folder / "pytest.ini").write_text("\n".join(["[pytest]", *settings]))
@@ -102,7 +103,7 @@ def test_the_readme_example_fails_as_shown(tmp_path: Path) -> None:
 
 def test_grpc_clients_work_as_the_page_says(project: Path) -> None:
     variable = "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"
-    assert f"{variable}=python" in PAGE
+    assert f"{variable}=python" in SPECIAL_CASES
     (project / "conftest.py").write_text(f"import os\nos.environ[{variable!r}] = 'python'\n")
     shutil.copy(WITHOUT_EXAMPLE / "fixture_with_grpc.py", project / "test_grpc.py")
     check_on_rusd_and_on_etcd(project, RUSD_AND_CLIENTS, "frozen_time")

@@ -40,7 +40,7 @@ class Coverage:
     depth: int
     """The maximum number of deviations in one schedule.  The first schedule has no faults, and serves each
     actor until it exits or has to wait.  Each change to that is a *deviation*: a different actor goes next,
-    or a fault is injected (docs/explore/details.md#how-it-searches).
+    or a fault is injected (docs/reference/explore/search.md#how-it-searches).
     """
     runs: int = 0
     """How many schedules were run.  The runs that confirm and shrink a failure don't count."""

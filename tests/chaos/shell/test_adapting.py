@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
 
-GUIDE = (ROOT / "docs/chaos.md").read_text().partition("### Add a command")[2]
+GUIDE = (ROOT / "docs/reference/chaos/cluster-script.md").read_text().partition("## Add a command")[2]
 
 
 def adapted(script: str) -> str:

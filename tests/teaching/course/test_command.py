@@ -342,7 +342,7 @@ def test_the_manual_has_the_right_numbers_of_mistakes_and_lines() -> None:
     manual, tour = ((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("course.md", "raft.md"))
     count = len(mistakes.MISTAKES)
     assert f"one of {count} bugs" in manual
-    assert f"| {count} of {count} |" in (ROOT / "docs" / "evidence.md").read_text(encoding="utf-8")
+    assert f"| {count} of {count} |" in (ROOT / "benchmarks" / "README.md").read_text(encoding="utf-8")
     assert f"which has {len(mistakes.source().splitlines())} lines." in tour
 
 
