@@ -32,7 +32,6 @@ PAGES = {
     "docs/access-control.md": "scripts/serve",
     "docs/chaos.md": "",
     "docs/reference/chaos/runs.md": "",
-    "docs/reference/chaos/cluster-script.md": "",
     "docs/reference/chaos/checks.md": "",
     "docs/reference/chaos/faults.md": "",
     "docs/course.md": "",

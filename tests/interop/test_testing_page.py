@@ -39,7 +39,7 @@ def indented(begin: str, page: str) -> list[str]:
 def project(tmp_path: Path) -> Path:
     """A project with the page's pytest settings."""
     settings = [block.removeprefix("[pytest]\n") for block in indented("[pytest]", PAGE + SPECIAL_CASES)]
-    assert len(settings) == 3
+    assert len(settings) == 2
     folder = tmp_path / "project"
     folder.mkdir()
     (folder / "pytest.ini").write_text("\n".join(["[pytest]", *settings]))
