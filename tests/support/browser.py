@@ -1,9 +1,6 @@
 """Fixtures for a headless Chromium, driven by Playwright."""
 
-from collections.abc import Iterator
-
 import pytest
-lazy from playwright.sync_api import Browser, ConsoleMessage, Page
 
 from tests.support.tools import missing, program
 
@@ -19,7 +16,7 @@ DEADLINE_MS = 60_000
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def browser():
     """A browser for all tests of a module."""
     chromium = program("chromium")
     try:
@@ -33,13 +30,13 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def tab(browser: Browser) -> Iterator[Page]:
+def tab(browser):
     """A fresh tab.  An uncaught exception, a rejected promise or a ``console.error`` fails the test."""
     context = browser.new_context(viewport={"width": 1400, "height": 900})
     context.set_default_timeout(DEADLINE_MS)
     errors: list[str] = []
 
-    def on_console(message: ConsoleMessage) -> None:
+    def on_console(message):
         # Chromium's own messages have no arguments.  It logs one when a test stops its server, for example.
         if message.type == "error" and message.args:
             errors.append(message.text)
