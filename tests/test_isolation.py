@@ -38,9 +38,11 @@ def test_the_server_ignores_the_project_and_the_command_keeps_it(project, tmp_pa
     plain = json.loads(output(*show, env=project))
     got = json.loads(output(*MODULE, "run", "--", *show, env=project, cwd=tmp_path))
     changed = {name for name, _ in plain.items() ^ got.items()}
-    page = (ROOT / "docs/reference/commands.md").read_text().partition("## rusd run")[2].partition("\n## ")[0]
-    page += (ROOT / "docs/reference/testing/run.md").read_text().partition("\n## etcdctl")[0]
-    assert [name for name in changed if f"`{name}`" not in page] == []
+    commands = (ROOT / "docs/reference/commands.md").read_text()
+    details = (ROOT / "docs/reference/testing/run.md").read_text()
+    listed = commands.partition("The command gets these variables:")[2].partition("<!-- end -->")[0]
+    listed += details.partition("your command gets two more.")[2].partition("\n\n")[0]
+    assert [name for name in changed if f"`{name}`" not in listed] == []
 
 
 @ON_LINUX
