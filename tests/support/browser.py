@@ -1,4 +1,7 @@
-"""Fixtures for a headless Chromium, driven by Playwright."""
+"""Fixtures for a headless Chromium, driven by Playwright.
+
+They have no annotations, because pytest 8 evaluates those, and Playwright may be missing.
+"""
 
 import pytest
 
