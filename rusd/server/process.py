@@ -62,7 +62,7 @@ MODULES_FOR_LATER = (
 """Modules that are imported by the first request that needs them, for example a snapshot."""
 
 ADVICE_TO_COMPILE = (
-    "This build is pure Python. To make it up to twice as fast, run scripts/build in rusd's source tree. "
+    "This build is pure Python. To make it about twice as fast, run scripts/build in rusd's source tree. "
     "Then run scripts/serve, or install the wheel from dist/."
 )
 
